@@ -34,7 +34,7 @@ def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
     peer = WireGuardPeer(
         _key(other).public,
         endpoint=(ip_address(str(underlay_address(other))), PORT),
-        allowed=frozenset({ip_network(inner[1])}),
+        allowed_ips=frozenset({ip_network(inner[1])}),
     )
     with closing(run_in_netns(open_namespace(kernel.NETNS_DIR / host), lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
         family = read_family(generic.query(get_family(FAMILY), "find WireGuard"))

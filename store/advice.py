@@ -42,10 +42,10 @@ class DatabaseFile:
             "Choose another state directory, or move that file away",
         )
 
-    def too_new(self, found: int, known: int) -> StoreTooNew:
+    def too_new(self, file_version: int, supported_version: int) -> StoreTooNew:
         """Return the error for a database with a newer schema than this version supports."""
         return StoreTooNew(
-            f"The database {self.path} has format {found}, but this version supports up to {known}",
+            f"The database {self.path} has format {file_version}, but this version supports up to {supported_version}",
             "Start the version that wrote it, or a newer one; the file was not changed",
         )
 

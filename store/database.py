@@ -31,40 +31,40 @@ _ENVIRONMENT = frozenset({
 class Database:
     """An open database file, with the lock that excludes other processes."""
 
-    def __init__(self, file: DatabaseFile, steps: Sequence[Migration] = MIGRATIONS) -> None:
+    def __init__(self, file: DatabaseFile, migrations: Sequence[Migration] = MIGRATIONS) -> None:
         """Open the database, or create it if it is missing; raise a `StoreError` if it is corrupt or not weave's."""
         self._file = file
-        with _translated(file):
+        with _translating_errors(file):
             files.make_directory(Path(file.path).parent)
             self._lock = files.acquire_lock(file)
         try:
-            with _translated(file):
-                self._engine, self.rows = _open_engine(file, steps)
+            with _translating_errors(file):
+                self._engine, self.rows = _open_engine(file, migrations)
         except BaseException:
             os.close(self._lock)
             raise
 
     def read(self, table: str) -> dict[bytes, bytes]:
         """Return every row of the table."""
-        with _translated(self._file):
+        with _translating_errors(self._file):
             return self._engine.read(table)
 
-    def commit(self, groups: Sequence[Sequence[Change]]) -> list[ChangeRefused | None]:
+    def commit(self, change_sets: Sequence[Sequence[Change]]) -> list[ChangeRefused | None]:
         """Store all change sets in one transaction; see `Engine.commit`."""
-        return self._engine.commit(groups)
+        return self._engine.commit(change_sets)
 
     def preallocate_log(self) -> None:
         """Preallocate the write-ahead log to its steady-state size.
 
         A commit that grows the file must also sync file system metadata, which takes as long as the data sync.
         """
-        with _translated(self._file):
+        with _translating_errors(self._file):
             files.preallocate(self._file.wal, schema.LOG_BYTES)
 
     def close(self) -> None:
         """Checkpoint the write-ahead log, close the database, and release the lock."""
         try:
-            with _translated(self._file):
+            with _translating_errors(self._file):
                 self._engine.close()
         finally:
             os.close(self._lock)
@@ -80,24 +80,24 @@ def connect(path: str) -> sqlite3.Connection:
     return connection
 
 
-def _open_engine(file: DatabaseFile, steps: Sequence[Migration]) -> tuple[Engine, int]:
+def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[Engine, int]:
     """Open or create the database and verify every row's checksum; return its `Engine` and the row count."""
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         raise file.failed(f"SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed")
-    files.ensure_database(file, lambda path: _fill(path, file, steps))
+    files.ensure_database(file, lambda path: _initialize(path, file, migrations))
     files.check_header(file)
     files.restrict_modes(file)
     connection = connect(file.path)
     with _closed_on_failure(connection):
-        schema.admit(connection, file, steps)
+        schema.verify_and_upgrade(connection, file, migrations)
         engine = Engine(connection, file)
         return engine, engine.verify()
 
 
-def _fill(path: str, file: DatabaseFile, steps: Sequence[Migration]) -> None:
+def _initialize(path: str, file: DatabaseFile, migrations: Sequence[Migration]) -> None:
     connection = connect(path)
     try:
-        schema.create(connection, file, steps)
+        schema.create(connection, file, migrations)
     finally:
         connection.close()
 
@@ -113,12 +113,12 @@ def _closed_on_failure(connection: sqlite3.Connection) -> Iterator[None]:
 
 
 @contextmanager
-def _translated(file: DatabaseFile) -> Iterator[None]:
+def _translating_errors(file: DatabaseFile) -> Iterator[None]:
     """Translate errors of Python and SQLite into a `StoreError` about this file."""
     try:
         yield
     except sqlite3.Error as exc:
-        raise _translate(exc, file) from exc
+        raise _to_store_error(exc, file) from exc
     except UnicodeDecodeError as exc:  # sqlite3 decodes SQLite's error messages, which may quote damaged text
         raise file.corrupt("it contains text that is not valid UTF-8") from exc
     except OSError as exc:
@@ -127,7 +127,7 @@ def _translated(file: DatabaseFile) -> Iterator[None]:
         raise file.failed("out of memory") from exc
 
 
-def _translate(exc: sqlite3.Error, file: DatabaseFile) -> StoreError:
+def _to_store_error(exc: sqlite3.Error, file: DatabaseFile) -> StoreError:
     exact = getattr(exc, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)
     # A short read means that the file was truncated, not that the disk failed.
     code = sqlite3.SQLITE_CORRUPT if exact == sqlite3.SQLITE_IOERR_SHORT_READ else exact & 0xFF

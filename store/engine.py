@@ -65,11 +65,15 @@ class Engine:
     def verify(self) -> int:
         """Verify all rows and return the row count; raise `StoreCorrupt` on a checksum or count mismatch."""
         rows = self._connection.execute("SELECT tab, key, value, checksum FROM entry ORDER BY tab, key")
-        count, digest, before = 0, 0, ("", b"")
-        for table, key, _, total in map(self._checked, rows):
+        count = 0
+        digest = 0
+        before = ("", b"")
+        for table, key, _, total in map(self._verify_row, rows):
             if (table, key) <= before:
                 raise self._file.corrupt("its rows are out of order")
-            count, digest, before = count + 1, (digest + total) & DIGEST_MASK, (table, key)
+            count = count + 1
+            digest = (digest + total) & DIGEST_MASK
+            before = (table, key)
         if list(self._connection.execute("SELECT entries, digest FROM seal")) != [(count, digest)]:
             raise self._file.corrupt("rows are missing or stale (the row count or total checksum differs)")
         return count
@@ -78,9 +82,9 @@ class Engine:
         """Return all rows of the table, sorted by key."""
         check_table(table)
         sql = "SELECT tab, key, value, checksum FROM entry WHERE tab = ? ORDER BY key"
-        return {key: value for _, key, value, _ in map(self._checked, self._connection.execute(sql, (table,)))}
+        return {key: value for _, key, value, _ in map(self._verify_row, self._connection.execute(sql, (table,)))}
 
-    def commit(self, groups: Sequence[Sequence[Change]]) -> list[ChangeRefused | None]:
+    def commit(self, change_sets: Sequence[Sequence[Change]]) -> list[ChangeRefused | None]:
         """Store all change sets in one transaction; return for each change set its error, or None on success.
 
         A refused set changes nothing and does not affect the other sets. If the disk is full, all sets fail with
@@ -89,8 +93,8 @@ class Engine:
         """
         if self._failure is not None:
             raise self._file.failed(self._failure)
-        outcomes = [_validate(changes) for changes in groups]
-        admitted = [group for group, error in zip(groups, outcomes, strict=True) if error is None]
+        outcomes = [_validate(changes) for changes in change_sets]
+        admitted = [group for group, error in zip(change_sets, outcomes, strict=True) if error is None]
         changes = [change for group in admitted for change in group]
         if not changes:
             return outcomes
@@ -122,7 +126,7 @@ class Engine:
         rows = ", ".join(["(?, ?, ?, ?)"] * len(changes))
         self._connection.execute(
             f"INSERT INTO change (tab, key, value, checksum) VALUES {rows}",  # noqa: S608
-            [value for change in changes for value in _row(change)],
+            [value for change in changes for value in _to_row(change)],
         )
 
     def _roll_back(self, cause: Exception) -> bool:
@@ -136,7 +140,7 @@ class Engine:
             return False
         return True
 
-    def _checked(self, row: Row) -> tuple[str, bytes, bytes, int]:
+    def _verify_row(self, row: Row) -> tuple[str, bytes, bytes, int]:
         table, key, value, total = row
         if not (isinstance(table, str) and isinstance(key, bytes) and isinstance(value, bytes)):
             raise self._file.corrupt("a stored row contains a value of the wrong data type")
@@ -145,7 +149,7 @@ class Engine:
         return table, key, value, total
 
 
-def _row(change: Change) -> tuple[str, bytes, bytes | None, int]:
+def _to_row(change: Change) -> tuple[str, bytes, bytes | None, int]:
     if not isinstance(change, Put):
         return change.table, change.key, None, 0
     return change.table, change.key, change.value, checksum(change.table, change.key, change.value)

@@ -53,8 +53,8 @@ def acquire_lock(file: DatabaseFile) -> int:
     return lock
 
 
-def ensure_database(file: DatabaseFile, fill: Callable[[str], None]) -> None:
-    """Create the database if it is missing. The callback `fill` initialises the new, empty file.
+def ensure_database(file: DatabaseFile, initialize: Callable[[str], None]) -> None:
+    """Create the database if it is missing. The callback `initialize` initialises the new, empty file.
 
     An existing file is synced to disk, because an operator may have just copied it into place, and SQLite syncs only
     its own writes. Without this sync, a power cut could leave an empty file and lose acknowledged commits.
@@ -71,7 +71,7 @@ def ensure_database(file: DatabaseFile, fill: Callable[[str], None]) -> None:
     for suffix in _SIDE_FILES:
         Path(temporary + suffix).unlink(missing_ok=True)
     os.close(os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE))
-    fill(temporary)
+    initialize(temporary)
     if os.path.lexists(temporary + "-wal"):
         raise file.failed("cannot create the database: the write was incomplete")
     _sync(temporary, os.O_RDWR)
@@ -126,10 +126,10 @@ def _lock_or_refuse(lock: int, file: DatabaseFile) -> None:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as exc:
-        raise _locked(lock, file) from exc
+        raise _locked_error(lock, file) from exc
 
 
-def _locked(lock: int, file: DatabaseFile) -> StoreLocked:
+def _locked_error(lock: int, file: DatabaseFile) -> StoreLocked:
     owner = os.pread(lock, 20, 0).strip()
     return file.locked(f"process {int(owner)}" if owner.isdigit() else "another process")
 

@@ -45,11 +45,11 @@ class MemoryDisk:
     def sync(self) -> None:
         """Make all written change sets durable."""
         self._raise_failure()
-        self._keep(len(self._unsynced))
+        self._make_durable(len(self._unsynced))
 
     def crash(self, keep: int = 0) -> None:
         """Simulate a crash and restart: keep only the first `keep` unsynced change sets, and clear any disk failure."""
-        self._keep(keep)
+        self._make_durable(keep)
         self._unsynced.clear()
         self._failure = None
 
@@ -58,7 +58,7 @@ class MemoryDisk:
         self._failure = reason
         self._unsynced.clear()
 
-    def _keep(self, count: int) -> None:
+    def _make_durable(self, count: int) -> None:
         for changes in self._unsynced[:count]:
             for change in changes:
                 self._apply(change)
@@ -122,20 +122,21 @@ class MemoryStore:
     def sync(self) -> None:
         """Make all pending commits durable and wake the tasks that wait for them."""
         self.disk.sync()
-        self._release(None)
+        self._wake_waiters(None)
 
     def crash(self, keep: int = 0) -> None:
         """Simulate a crash. Every waiting `commit` call fails, although the first `keep` of them are stored."""
         self.disk.crash(keep)
-        self._release("the machine crashed")
+        self._wake_waiters("the machine crashed")
 
     def fail(self, reason: str) -> None:
         """Fail all waiting and all further commits."""
         self.disk.fail(reason)
-        self._release(reason)
+        self._wake_waiters(reason)
 
-    def _release(self, failure: str | None) -> None:
-        waiting, self._waiting = self._waiting, []
+    def _wake_waiters(self, failure: str | None) -> None:
+        waiting = self._waiting
+        self._waiting = []
         for waiter in waiting:
             waiter.failure = failure
             waiter.done.set()

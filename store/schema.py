@@ -86,38 +86,40 @@ def configure(connection: Connection) -> None:
         list(connection.execute(f"PRAGMA {setting}"))
 
 
-def use_log(connection: Connection, file: DatabaseFile) -> None:
+def enable_wal(connection: Connection, file: DatabaseFile) -> None:
     """Switch the database to write-ahead logging."""
-    mode = _first(connection, "PRAGMA journal_mode = WAL")
+    mode = _query_value(connection, "PRAGMA journal_mode = WAL")
     if mode != "wal":
         raise file.failed(f"its file system does not support write-ahead logging (SQLite chose {mode})")
 
 
-def create(connection: Connection, file: DatabaseFile, steps: Sequence[Migration] = MIGRATIONS) -> None:
+def create(connection: Connection, file: DatabaseFile, migrations: Sequence[Migration] = MIGRATIONS) -> None:
     """Create a database of the newest schema in an empty file."""
     list(connection.execute(f"PRAGMA page_size = {PAGE_BYTES}"))
-    use_log(connection, file)
+    enable_wal(connection, file)
     connection.execute("BEGIN IMMEDIATE")
     connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-    _migrate(connection, 0, steps)
+    _migrate(connection, 0, migrations)
     connection.execute("COMMIT")
 
 
-def admit(connection: Connection, file: DatabaseFile, steps: Sequence[Migration] = MIGRATIONS) -> None:
+def verify_and_upgrade(
+    connection: Connection, file: DatabaseFile, migrations: Sequence[Migration] = MIGRATIONS
+) -> None:
     """Check that the file is weave's, intact and of a supported version, and upgrade it to the newest schema."""
-    application_id = _integer(connection, "PRAGMA application_id")
+    application_id = _query_integer(connection, "PRAGMA application_id")
     if application_id != APPLICATION_ID:
         raise file.foreign(application_id)
-    version = _integer(connection, "PRAGMA user_version")
-    if version > len(steps):
-        raise file.too_new(version, len(steps))
+    version = _query_integer(connection, "PRAGMA user_version")
+    if version > len(migrations):
+        raise file.too_new(version, len(migrations))
     if version < 1:
         raise file.corrupt(f"its schema version {version} is invalid: versions start at 1")
-    _check_tables(connection, file, steps[version - 1])
+    _check_tables(connection, file, migrations[version - 1])
     _check_pages(connection, file)
-    use_log(connection, file)
-    if version < len(steps):
-        _upgrade(connection, file, version, steps)
+    enable_wal(connection, file)
+    if version < len(migrations):
+        _upgrade(connection, file, version, migrations)
     _check_writable(connection)
 
 
@@ -127,40 +129,40 @@ def _check_writable(connection: Connection) -> None:
     connection.execute("ROLLBACK")
 
 
-def _upgrade(connection: Connection, file: DatabaseFile, version: int, steps: Sequence[Migration]) -> None:
+def _upgrade(connection: Connection, file: DatabaseFile, version: int, migrations: Sequence[Migration]) -> None:
     """Upgrade the file to the newest schema in one transaction."""
     connection.execute("BEGIN IMMEDIATE")
-    _migrate(connection, version, steps)
-    _check_tables(connection, file, steps[-1])
+    _migrate(connection, version, migrations)
+    _check_tables(connection, file, migrations[-1])
     connection.execute("COMMIT")
 
 
-def _migrate(connection: Connection, version: int, steps: Sequence[Migration]) -> None:
-    for step in steps[version:]:
+def _migrate(connection: Connection, version: int, migrations: Sequence[Migration]) -> None:
+    for step in migrations[version:]:
         step.apply(connection)
-    connection.execute(f"PRAGMA user_version = {len(steps)}")
+    connection.execute(f"PRAGMA user_version = {len(migrations)}")
 
 
-def _check_tables(connection: Connection, file: DatabaseFile, step: Migration) -> None:
+def _check_tables(connection: Connection, file: DatabaseFile, migration: Migration) -> None:
     """Raise `StoreCorrupt` unless the file has exactly the tables that this migration defines."""
-    found = [row[0] for row in connection.execute("SELECT CAST(sql AS BLOB) FROM sqlite_schema")]
-    if sorted(map(repr, found)) != sorted(repr(sql.encode()) for sql in step.schema):
+    actual = [row[0] for row in connection.execute("SELECT CAST(sql AS BLOB) FROM sqlite_schema")]
+    if sorted(map(repr, actual)) != sorted(repr(sql.encode()) for sql in migration.schema):
         raise file.corrupt("its tables do not match the expected schema")
 
 
 def _check_pages(connection: Connection, file: DatabaseFile) -> None:
-    verdict = _first(connection, "PRAGMA quick_check(1)")
+    verdict = _query_value(connection, "PRAGMA quick_check(1)")
     if verdict != "ok":
         raise file.corrupt(" ".join(str(verdict).split()))
 
 
-def _first(connection: Connection, sql: str) -> object:
+def _query_value(connection: Connection, sql: str) -> object:
     """Return the first column of a query's first row."""
     rows = list(connection.execute(sql))
     return rows[0][0] if rows else None
 
 
-def _integer(connection: Connection, sql: str) -> int:
-    value = _first(connection, sql)
+def _query_integer(connection: Connection, sql: str) -> int:
+    value = _query_value(connection, sql)
     assert isinstance(value, int), f"{sql} is an integer in every version of SQLite"
     return value

@@ -75,7 +75,7 @@ _Request: TypeAlias = _Commit | _Read
 _Callback: TypeAlias = Callable[[], None]
 
 
-class _Thread:
+class _DatabaseThread:
     """The thread that opens, uses and closes the database; trio tasks call the public methods."""
 
     def __init__(self, file: DatabaseFile) -> None:
@@ -123,7 +123,7 @@ class _Thread:
                 self._call_in_trio([partial(self.opened.set, True)])
                 self._serve(database)
             finally:
-                failure = _attempt(database.close)
+                failure = _capture_outcome(database.close)
                 self._call_in_trio([partial(self.closed.set, failure or True)])
 
     def _serve(self, database: Database) -> None:
@@ -133,7 +133,7 @@ class _Thread:
             batch = self._take_all(idle_s)
             if not batch:
                 idle_s = None
-                failure = _attempt(database.preallocate_log)
+                failure = _capture_outcome(database.preallocate_log)
                 if isinstance(failure, Exception):
                     log.info("cannot preallocate the write-ahead log; commits will be slower reason=%s", failure)
                 continue
@@ -158,7 +158,7 @@ class _Thread:
 class _SqliteStore:
     """The `Store` interface of an open database."""
 
-    def __init__(self, thread: _Thread) -> None:
+    def __init__(self, thread: _DatabaseThread) -> None:
         self._thread = thread
 
     async def read(self, table: str) -> dict[bytes, bytes]:
@@ -183,7 +183,7 @@ async def open_store(path: Path, *, contents: str = UNNAMED_CONTENTS) -> AsyncIt
     would lose.
     """
     file = DatabaseFile(str(path), contents)
-    thread = _Thread(file)
+    thread = _DatabaseThread(file)
     try:
         await thread.opened.wait()
         yield _SqliteStore(thread)
@@ -200,21 +200,21 @@ def _execute(database: Database, requests: Sequence[_Request]) -> list[_Callback
     commits = [request for request in requests if isinstance(request, _Commit)]
     reads = [request for request in requests if isinstance(request, _Read)]
     outcomes = _commit_all(database, commits)
-    rows = [_attempt(partial(database.read, request.table)) for request in reads]
+    rows = [_capture_outcome(partial(database.read, request.table)) for request in reads]
     return [
         *(partial(request.reply.set, outcome) for request, outcome in zip(commits, outcomes, strict=True)),
-        *(partial(request.reply.set, found) for request, found in zip(reads, rows, strict=True)),
+        *(partial(request.reply.set, result) for request, result in zip(reads, rows, strict=True)),
     ]
 
 
 def _commit_all(database: Database, commits: Sequence[_Commit]) -> Sequence[bool | Exception]:
-    errors = _attempt(partial(database.commit, [commit.changes for commit in commits]))
+    errors = _capture_outcome(partial(database.commit, [commit.changes for commit in commits]))
     if isinstance(errors, Exception):
         return [errors] * len(commits)
     return [error or True for error in errors]
 
 
-def _attempt(function: Callable[[], Answer]) -> Answer | Exception:
+def _capture_outcome(function: Callable[[], Answer]) -> Answer | Exception:
     """Call a function and return its result or its exception, so that an error cannot end the worker thread."""
     try:
         return function()

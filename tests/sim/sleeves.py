@@ -9,9 +9,10 @@ from weave.features.clusters.rendezvous import on_demand_peers
 from weave.names import PeerName
 from weave.net.limits import UDP_OVERHEAD
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.model import PeerConfig, SendDatagram
+from weave.net.sleeve.effects import SendDatagram
+from weave.net.sleeve.model import PeerConfig
 from weave.net.sleeve.protocol.keys import sleeve_psk
-from weave.net.sleeve.protocol.wire import Address, Key, Kind
+from weave.net.sleeve.protocol.wire import Address, DatagramType, Key
 from weave.noise.keys import KeyPair
 
 DELAY_S = 0.002
@@ -61,11 +62,15 @@ class Sleeves:
 
     def _receive(self, name: PeerName, datagram: bytes, source: Address) -> None:
         core = self.cores[name]
-        taken = core.relaying.take(datagram, source) if datagram[0] == Kind.RELAYED else (datagram, source)
+        taken = (
+            core.relaying.handle_relayed(datagram, source)
+            if datagram[0] == DatagramType.RELAYED
+            else (datagram, source)
+        )
         if isinstance(taken, SendDatagram):
             core.effects.append(taken)
         elif taken is not None:
-            core.datagram(*taken, self._world.now)
+            core.handle_datagram(*taken, self._world.now)
         self._flush(name)
 
     def _flush(self, name: PeerName) -> None:

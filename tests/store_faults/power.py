@@ -48,7 +48,7 @@ def open_engine(disk: Disk, *extra: str, steps: Sequence[Migration] = MIGRATIONS
     """Open the database on the simulated disk as the store does; `extra` pragmas make it unsafe or faster."""
     connection = connect(disk)
     try:
-        schema.admit(connection, FILE, steps)
+        schema.verify_and_upgrade(connection, FILE, steps)
         for pragma in extra:
             connection.execute(f"PRAGMA {pragma}")
         engine = Engine(connection, FILE)

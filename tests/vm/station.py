@@ -23,9 +23,9 @@ import trio
 from tests.vm.world import namespace, run
 from weave.addresses import parse_interface
 from weave.names import PeerName
-from weave.net.crypt.candidates import KernelAbility, KernelTunnel
+from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel
 from weave.net.crypt.effects import SecureLink
-from weave.net.crypt.peer import Counterpart
+from weave.net.crypt.peer import RemotePeer
 from weave.net.crypt.service import CryptConfig, SecureLinks
 from weave.net.datapath import Datapath
 from weave.net.model import AttachRequest, DatapathConfig, Endpoint, Remote
@@ -38,7 +38,7 @@ MAIL = 256
 class Station:
     """One host."""
 
-    def __init__(self, number: int, switch: int, ability: KernelAbility, version: int) -> None:
+    def __init__(self, number: int, switch: int, ability: KernelCapabilities, version: int) -> None:
         self.number = number
         self.ability = ability
         self.peer = PeerName(f"02:00:00:00:00:{number:02x}")
@@ -128,7 +128,7 @@ class Station:
         crypt = CryptConfig(DatapathConfig(self.other.peer), self.other.static, 1, (), 1500, 1500, self.other.ability)
         self.secure.set_peers(
             [
-                Counterpart(
+                RemotePeer(
                     self.other.peer,
                     self.other.static.public,
                     crypt.claim,

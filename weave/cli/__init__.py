@@ -16,9 +16,9 @@ def main() -> None:
     atexit.register(gc.freeze)  # skips the collections at interpreter shutdown
     try:
         from weave.cli.app import weave
-        from weave.system.output import printing
+        from weave.system.output import exit_on_write_error
 
-        with printing("weave"):
+        with exit_on_write_error("weave"):
             weave()
     except KeyboardInterrupt:  # before or after click's own handler: while modules are imported, or output is flushed
         raise SystemExit(130) from None

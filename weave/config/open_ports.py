@@ -2,7 +2,7 @@
 
 from weave.config.settings import Settings
 from weave.net.crypt.limits import WIREGUARD_PORT_OFFSET
-from weave.net.host_firewall.manual import by_hand
+from weave.net.host_firewall.manual import manual_instructions
 from weave.net.model import OpenPort
 
 DNS_PORT = 53
@@ -22,4 +22,4 @@ def open_ports(settings: Settings) -> tuple[OpenPort, ...]:
 
 def manual_rules(settings: Settings) -> str:
     """Return the firewall rules that an operator must add when the router runs with `--no-host-firewall`."""
-    return by_hand(settings.bridge, settings.ipalloc_range, open_ports(settings))
+    return manual_instructions(settings.bridge, settings.ipalloc_range, open_ports(settings))

@@ -21,12 +21,12 @@ class Alias:
     """A client's query for an alias (CNAME), and the alias's target."""
 
     query: Query
-    limit: int
+    max_bytes: int
     """The size of the largest reply that the client accepts."""
     target: bytes
     """The CNAME target, in wire format."""
     ttl: int
-    via: tuple[bytes, ...] = ()
+    chain: tuple[bytes, ...] = ()
     """The intermediate local names of the CNAME chain, in order."""
 
     @property
@@ -34,43 +34,49 @@ class Alias:
         """Return whether the client needs the target's records, and not only the alias."""
         return self.query.qtype in _ADDRESSES
 
-    def leading_to(self, target: bytes) -> "Alias":
+    def with_target(self, target: bytes) -> "Alias":
         """Return a copy of this alias whose CNAME chain is extended to `target`."""
-        return replace(self, target=target, via=(*self.via, self.target))
+        return replace(self, target=target, chain=(*self.chain, self.target))
 
     @property
-    def question(self) -> Query:
+    def target_query(self) -> Query:
         """Return the query for the CNAME target."""
         tail = self.query.qtype.to_bytes(2) + self.query.qclass.to_bytes(2)
         return replace(
             self.query, name=_labels(self.target), question=self.target + tail, edns=None, flags=self.query.flags | RD
         )
 
-    def joined(self, reply: bytes) -> bytes:
+    def merge_reply(self, reply: bytes) -> bytes:
         """Build the client's reply: the CNAME chain, followed by the answer for the CNAME target."""
-        outgoing = upstream_query(self.question)
+        outgoing = upstream_query(self.target_query)
         try:
-            found = read_reply(reply, outgoing)
+            upstream_reply = read_reply(reply, outgoing)
         except BadReply:
             return servfail(self.query)
-        if found.rcode not in (rtypes.NOERROR, rtypes.NXDOMAIN):
+        if upstream_reply.rcode not in (rtypes.NOERROR, rtypes.NXDOMAIN):
             return servfail(self.query)
         answers = self.records
-        for end, at in zip(found.ends[0], found.ttls, strict=False):
-            if int.from_bytes(found.data[at - 4 : at - 2]) == self.query.qtype:
-                ttl = int.from_bytes(found.data[at : at + 4])
-                answers.append(record(self.target, self.query.qtype, ttl, found.data[at + _RDATA_AFTER_TTL : end]))
-        return encode_reply(self.query, Reply(found.rcode, is_authoritative=True, answers=answers), self.limit)
+        for end, at in zip(upstream_reply.record_end_offsets[0], upstream_reply.ttl_offsets, strict=False):
+            if int.from_bytes(upstream_reply.data[at - 4 : at - 2]) == self.query.qtype:
+                ttl = int.from_bytes(upstream_reply.data[at : at + 4])
+                answers.append(
+                    record(self.target, self.query.qtype, ttl, upstream_reply.data[at + _RDATA_AFTER_TTL : end])
+                )
+        return encode_reply(
+            self.query, Reply(upstream_reply.rcode, is_authoritative=True, answers=answers), self.max_bytes
+        )
 
     @property
     def records(self) -> list[bytes]:
         """Return the CNAME records."""
-        owners, targets = (OWNER_IS_QUESTION, *self.via), (*self.via, self.target)
+        owners = (OWNER_IS_QUESTION, *self.chain)
+        targets = (*self.chain, self.target)
         return [record(owner, rtypes.CNAME, self.ttl, target) for owner, target in zip(owners, targets, strict=True)]
 
 
 def _labels(wire: bytes) -> tuple[bytes, ...]:
-    labels, at = [], 0
+    labels = []
+    at = 0
     while wire[at]:
         labels.append(wire[at + 1 : at + 1 + wire[at]])
         at += 1 + wire[at]

@@ -18,7 +18,8 @@ from weave.dns.record_store import COMMON, RecordStore
 
 VERSIONS = {rtypes.A: 4, rtypes.AAAA: 6}
 ARPA = b"arpa"
-TC_AT, TC_BIT = 2, 0x02
+TC_AT = 2
+TC_BIT = 0x02
 
 
 class ContainerView:
@@ -26,7 +27,7 @@ class ContainerView:
 
     def __init__(self, record_store: RecordStore) -> None:
         self._record_store = record_store
-        self._turns = count()
+        self._rotations = count()
 
     def reply(self, data: bytes, networks: Collection[str]) -> bytes | None:
         """Answer a DNS query from a container on `networks`; return None if Docker's resolver should answer."""
@@ -36,59 +37,62 @@ class ContainerView:
             return None
         if query.qclass != rtypes.CLASS_IN or not query.name:
             return None
-        name = query.folded
+        name = query.lower_case_name
         if name[-1] == ARPA:
-            return self._reverse(query, name)
+            return self._reverse_reply(query, name)
         clusterset = self._record_store.clusterset
         if clusterset is not None and COMMON in networks and name[-len(clusterset.apex) :] == clusterset.apex:
-            return self._exported(query, self._record_store.lookup(name, query.qtype))
+            return self._clusterset_reply(query, self._record_store.lookup(name, query.qtype))
         apex = self._record_store.apex
         is_weave = name[-len(apex) :] == apex
-        found = self._record_store.in_networks(
+        matches = self._record_store.in_networks(
             name if is_weave else name + apex, networks, None if is_weave else networks
         )
-        here = {item.address for item in found if item.is_here}
-        addresses = sorted(here or {item.address for item in found}, key=lambda a: (a.version, a))
+        here = {match.address for match in matches if match.is_local}
+        addresses = sorted(here or {match.address for match in matches}, key=lambda a: (a.version, a))
         if addresses:
-            return self._found(query, addresses)
+            return self._address_reply(query, addresses)
         if not is_weave:
             return None
-        return self._of_domain(query, name)
+        return self._zone_reply(query, name)
 
-    def _found(self, query: Query, addresses: Sequence[IPAddress]) -> bytes:
+    def _address_reply(self, query: Query, addresses: Sequence[IPAddress]) -> bytes:
         """Build the reply for an existing name, with its addresses rotated round-robin."""
         fitting = [address.packed for address in addresses if address.version == VERSIONS.get(query.qtype)]
-        turn = next(self._turns) % len(fitting) if fitting else 0
+        turn = next(self._rotations) % len(fitting) if fitting else 0
         ttl = self._record_store.ttl
         answers = [record(OWNER_IS_QUESTION, query.qtype, ttl, rdata) for rdata in fitting[turn:] + fitting[:turn]]
-        return self._encode(query, Reply(is_authoritative=True, answers=answers) if answers else self._nothing())
+        return self._encode(query, Reply(is_authoritative=True, answers=answers) if answers else self._negative_reply())
 
-    def _of_domain(self, query: Query, name: Labels) -> bytes:
+    def _zone_reply(self, query: Query, name: Labels) -> bytes:
         """Answer a query that matches no container: the zone's own records, or a negative reply."""
-        found = self._record_store.lookup(name, query.qtype)
-        if name in (self._record_store.apex, self._record_store.name_server) and found.outcome is LookupOutcome.RECORDS:
-            return self._encode(query, self._records(found))
-        return self._encode(query, self._nothing(found.outcome))
+        result = self._record_store.lookup(name, query.qtype)
+        if (
+            name in (self._record_store.apex, self._record_store.name_server)
+            and result.outcome is LookupOutcome.RECORDS
+        ):
+            return self._encode(query, self._records(result))
+        return self._encode(query, self._negative_reply(result.outcome))
 
-    def _exported(self, query: Query, found: LookupResult) -> bytes:
+    def _clusterset_reply(self, query: Query, result: LookupResult) -> bytes:
         """Answer a query in `clusterset.local`, with the records rotated round-robin."""
-        if found.outcome is not LookupOutcome.RECORDS:
-            return self._encode(query, self._nothing(found.outcome, found.zone))
-        turn = next(self._turns) % len(found.rdatas)
-        return self._encode(query, self._records(replace(found, rdatas=found.rdatas[turn:] + found.rdatas[:turn])))
+        if result.outcome is not LookupOutcome.RECORDS:
+            return self._encode(query, self._negative_reply(result.outcome, result.zone))
+        turn = next(self._rotations) % len(result.rdatas)
+        return self._encode(query, self._records(replace(result, rdatas=result.rdatas[turn:] + result.rdatas[:turn])))
 
-    def _reverse(self, query: Query, name: Labels) -> bytes | None:
+    def _reverse_reply(self, query: Query, name: Labels) -> bytes | None:
         """Return the reply to a reverse (PTR) query; None if there is no record for the address."""
-        found = self._record_store.lookup(name, query.qtype)
-        return self._encode(query, self._records(found)) if found.outcome is LookupOutcome.RECORDS else None
+        result = self._record_store.lookup(name, query.qtype)
+        return self._encode(query, self._records(result)) if result.outcome is LookupOutcome.RECORDS else None
 
-    def _records(self, found: LookupResult) -> Reply:
+    def _records(self, result: LookupResult) -> Reply:
         return Reply(
             is_authoritative=True,
-            answers=[record(OWNER_IS_QUESTION, found.rtype, self._record_store.ttl, rdata) for rdata in found.rdatas],
+            answers=[record(OWNER_IS_QUESTION, result.rtype, self._record_store.ttl, rdata) for rdata in result.rdatas],
         )
 
-    def _nothing(self, outcome: LookupOutcome = LookupOutcome.NODATA, zone: Labels = ()) -> Reply:
+    def _negative_reply(self, outcome: LookupOutcome = LookupOutcome.NODATA, zone: Labels = ()) -> Reply:
         if outcome is LookupOutcome.SERVFAIL:
             return Reply(rtypes.SERVFAIL)
         rcode = rtypes.NXDOMAIN if outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR

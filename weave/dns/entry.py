@@ -46,7 +46,7 @@ def decode_name_entry(key: bytes, value: bytes) -> NameEntry:
     container = expect_str(fields[2], "container of a name", most=MAX_CONTAINER_ID)
     if not is_registrable(fqdn):
         raise WireError(f"{fqdn!r} is not a valid lowercase host name")
-    if is_misleading(address):
+    if is_unusable_address(address):
         raise WireError(f"{fqdn} has the address {address}, which no container can have")
     entry = NameEntry(fqdn, address, container)
     if (key, value) != encode_name_entry(entry):
@@ -58,11 +58,11 @@ def check_registration(container: str, address: IPAddress) -> None:
     """Raise `LocalError` if other peers would reject a DNS record with this container id or address."""
     if len(container) > MAX_CONTAINER_ID or not container.isprintable():
         raise LocalError(f"the container id {container[:40]!r} must be at most {MAX_CONTAINER_ID} printable characters")
-    if is_misleading(address):
+    if is_unusable_address(address):
         raise LocalError(f"{address} is a loopback, multicast or unspecified address, which no container can have")
 
 
-def is_misleading(address: IPAddress) -> bool:
+def is_unusable_address(address: IPAddress) -> bool:
     """Return whether an address is loopback, multicast or unspecified, and so cannot belong to a container."""
     return address.is_loopback or address.is_multicast or address.is_unspecified
 

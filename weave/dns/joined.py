@@ -33,7 +33,7 @@ class JoinedNames:
         """The names under which each entry is indexed."""
         self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
         """The entries by name. Each entry has the qualified name."""
-        self._below: Counter[Labels] = Counter()
+        self._subtree_counts: Counter[Labels] = Counter()
         """The number of indexed names in the subdomains of each name."""
 
     def set_reachable(self, peers: frozenset[PeerName]) -> None:
@@ -53,17 +53,17 @@ class JoinedNames:
         names = self._entries[owner, key] = labels_of(entry.fqdn), labels_of(qualified), reverse_of(entry.address)
         for name in names:
             self._nodes.setdefault(name, {})[owner, key] = NameEntry(qualified, entry.address, entry.container)
-            self._below.update(name[depth:] for depth in range(1, len(name)))
+            self._subtree_counts.update(name[depth:] for depth in range(1, len(name)))
 
-    def put_service(self, me: PeerName, name: str, cluster: str, addresses: Sequence[IPAddress]) -> None:
+    def put_service(self, local_peer: PeerName, name: str, cluster: str, addresses: Sequence[IPAddress]) -> None:
         """Set the IPs that the local cluster has allocated for another cluster's weave service.
 
         `addresses` has at most one IP per address family. If it is empty, the service's DNS name is removed.
         """
         for version in (4, 6):
-            self.remove(me, key := f"{name}.{cluster}/{version}".encode())
-            for address in (item for item in addresses if item.version == version):
-                self.put(me, key, cluster, NameEntry(f"{name}.{self._domain}", address, SERVICE))
+            self.remove(local_peer, key := f"{name}.{cluster}/{version}".encode())
+            for address in (address for address in addresses if address.version == version):
+                self.put(local_peer, key, cluster, NameEntry(f"{name}.{self._domain}", address, SERVICE))
 
     def remove(self, owner: PeerName, key: bytes) -> None:
         """Remove the DNS record that the peer `owner` gossiped under `key`, if it exists."""
@@ -72,26 +72,28 @@ class JoinedNames:
             if not self._nodes[name]:
                 del self._nodes[name]
             for depth in range(1, len(name)):
-                self._below[name[depth:]] -= 1
-                if not self._below[name[depth:]]:
-                    del self._below[name[depth:]]
+                self._subtree_counts[name[depth:]] -= 1
+                if not self._subtree_counts[name[depth:]]:
+                    del self._subtree_counts[name[depth:]]
 
     def exists(self, name: Labels) -> bool:
         """Return whether the name or one of its subdomains is registered, even on an unreachable host."""
-        return name in self._nodes or name in self._below
+        return name in self._nodes or name in self._subtree_counts
 
     def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Prefer reachable peers."""
         entries = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items()]
-        found = [item for item in entries if item[0] in self.reachable] or [
-            item for item in entries if item[0] in self.recently_reachable
+        preferred = [candidate for candidate in entries if candidate[0] in self.reachable] or [
+            candidate for candidate in entries if candidate[0] in self.recently_reachable
         ]
-        services = {entry.fqdn for _, entry in found if entry.container == SERVICE}
+        services = {entry.fqdn for _, entry in preferred if entry.container == SERVICE}
         return [
-            (owner, entry.address) for owner, entry in found if entry.container == SERVICE or entry.fqdn not in services
+            (owner, entry.address)
+            for owner, entry in preferred
+            if entry.container == SERVICE or entry.fqdn not in services
         ]
 
-    def registered(self, fqdn: str) -> list[IPAddress]:
+    def registered_addresses(self, fqdn: str) -> list[IPAddress]:
         """Return the addresses of a plain or qualified name, including those on unreachable hosts."""
         entries = self._nodes.get(labels_of(fqdn), {}) if is_registrable(fqdn) else {}
         return [entry.address for entry in entries.values()]

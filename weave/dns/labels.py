@@ -109,11 +109,11 @@ def _network6(digits: Labels) -> IPNetwork | None:
     return IPv6Network((IPv6Address(number << 128 - bits), bits))
 
 
-def reverse_apex_depth(served: IPNetwork) -> int:
+def reverse_apex_depth(zone_network: IPNetwork) -> int:
     """Return the number of labels in the names of a subnet's reverse zones.
 
     A name has one label per octet (IPv4) or nibble (IPv6) of the prefix, rounded up, and two labels for `in-addr.arpa`
     or `ip6.arpa`.
     """
-    step = 8 if served.version == 4 else 4
-    return 2 + -(-served.prefixlen // step)
+    step = 8 if zone_network.version == 4 else 4
+    return 2 + -(-zone_network.prefixlen // step)

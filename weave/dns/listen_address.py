@@ -23,7 +23,7 @@ _ADVICE = {
 
 
 @dataclass(frozen=True, slots=True)
-class Sockets:
+class ListenSockets:
     """The UDP and TCP sockets of a listen address."""
 
     udp: socket.socket
@@ -43,7 +43,7 @@ class ListenAddress:
         address: IPAddress,
         port: int,
         *,
-        serve: Callable[[Sockets], Awaitable[None]],
+        serve: Callable[[ListenSockets], Awaitable[None]],
         on_problem: Callable[[IPAddress, str | None], None],
     ) -> None:
         """Create the listener without binding its sockets.
@@ -56,9 +56,9 @@ class ListenAddress:
         self._port = port
         self._serve = serve
         self._on_problem = on_problem
-        self._sockets: Sockets | None = None
+        self._sockets: ListenSockets | None = None
         self._failures = 0
-        self._pause_s = BIND_RETRY_S
+        self._backoff_s = BIND_RETRY_S
         self._scope = trio.CancelScope()
 
     @property
@@ -71,10 +71,10 @@ class ListenAddress:
         try:
             self._sockets = bind(self._address, self._port)
         except OSError as exc:
-            self._failed(exc)
+            self._record_failure(exc)
             return
         self._failures = 0
-        self._pause_s = BIND_RETRY_S
+        self._backoff_s = BIND_RETRY_S
         if self.problem is not None:
             self.problem = None
             self._on_problem(self._address, None)
@@ -94,17 +94,17 @@ class ListenAddress:
 
     async def _serve_once(self) -> None:
         if self._sockets is None:
-            await trio.sleep(self._pause_s)
-            self._pause_s = min(2 * self._pause_s, BIND_RETRY_MAX_S)
+            await trio.sleep(self._backoff_s)
+            self._backoff_s = min(2 * self._backoff_s, BIND_RETRY_MAX_S)
             self.bind()
             return
         try:
             await self._serve(self._sockets)
         except* OSError as group:
             self._close()
-            self._failed(first_cause(group))
+            self._record_failure(first_cause(group))
 
-    def _failed(self, exc: OSError) -> None:
+    def _record_failure(self, exc: OSError) -> None:
         self._failures += 1
         if self._failures < PROBLEM_AFTER_TRIES and exc.errno != EADDRINUSE:
             return
@@ -120,7 +120,7 @@ class ListenAddress:
             self._sockets = None
 
 
-def bind(address: IPAddress, port: int) -> Sockets:
+def bind(address: IPAddress, port: int) -> ListenSockets:
     """Bind a UDP and a TCP socket to one address and port; port 0 selects a port that is free for both.
 
     SO_REUSEADDR is set for TCP only, so that a restarted router can bind while old connections are in TIME_WAIT. On a
@@ -135,14 +135,14 @@ def bind(address: IPAddress, port: int) -> Sockets:
             sock.setblocking(False)
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        _make_room(udp)
+        _enlarge_receive_buffer(udp)
         tcp.bind((str(address), port))
         udp.bind((str(address), tcp.getsockname()[1]))
         tcp.listen(_TCP_BACKLOG)
         stack.pop_all()
-    return Sockets(udp, tcp)
+    return ListenSockets(udp, tcp)
 
 
-def _make_room(sock: socket.socket) -> None:
+def _enlarge_receive_buffer(sock: socket.socket) -> None:
     """Enlarge the receive buffer to absorb query bursts. With root privileges, the size may exceed `rmem_max`."""
     set_buffer_size(sock, socket.SO_RCVBUF, UDP_QUEUE_BYTES)

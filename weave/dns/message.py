@@ -84,7 +84,7 @@ class Query:
     edns: Edns | None
 
     @property
-    def folded(self) -> Labels:
+    def lower_case_name(self) -> Labels:
         """Return the labels of the QNAME in lower case."""
         return tuple(label.lower() for label in self.name)
 
@@ -101,7 +101,7 @@ def parse_query(data: bytes) -> Query:
     """Parse a DNS query that fills all of `data`; raise `NotAQuery` or `BadQuery` if it is invalid."""
     if len(data) < HEADER_BYTES:
         raise NotAQuery("invalid query: shorter than the DNS header")
-    ident, flags, questions, answers, authority, additional = _HEADER.unpack_from(data)
+    query_id, flags, questions, answers, authority, additional = _HEADER.unpack_from(data)
     if flags & QR:
         raise NotAQuery("a reply")
     if flags & OPCODE:
@@ -114,15 +114,15 @@ def parse_query(data: bytes) -> Query:
     qtype, qclass = _TYPE_AND_CLASS.unpack_from(data, end)
     end += 4
     edns = _parse_additional(data, end, additional)
-    return Query(ident, flags, name, qtype, qclass, data[HEADER_BYTES:end], edns)
+    return Query(query_id, flags, name, qtype, qclass, data[HEADER_BYTES:end], edns)
 
 
 def _parse_name(data: bytes) -> tuple[Labels, int]:
     """Parse the QNAME; return its labels and the offset of QTYPE."""
     labels: list[bytes] = []
     at = HEADER_BYTES
-    room = len(data) - 4
-    while at < room:
+    capacity = len(data) - 4
+    while at < capacity:
         length = data[at]
         at += 1
         if not length:
@@ -136,20 +136,20 @@ def _parse_name(data: bytes) -> tuple[Labels, int]:
     raise BadQuery(rtypes.FORMERR, "invalid query: truncated question section")
 
 
-def _parse_additional(data: bytes, at: int, count: int) -> Edns | None:
+def _parse_additional(data: bytes, offset: int, count: int) -> Edns | None:
     if not count:
-        if at != len(data):
+        if offset != len(data):
             raise BadQuery(rtypes.FORMERR, "trailing bytes")
         return None
-    is_plain = count == 1 and at + _PLAIN_OPT_BYTES == len(data) and data[at] == 0
+    is_plain = count == 1 and offset + _PLAIN_OPT_BYTES == len(data) and data[offset] == 0
     if is_plain:
-        rtype, payload, ttl, length = _RECORD.unpack_from(data, at + 1)
+        rtype, payload, ttl, length = _RECORD.unpack_from(data, offset + 1)
         if rtype == rtypes.OPT and not length:
             return Edns(payload, ttl >> 16 & 0xFF, bool(ttl & DO), has_options=False)
-    return _parse_unusual(data, at, count)
+    return _parse_with_dnslib(data, offset, count)
 
 
-def _parse_unusual(data: bytes, at: int, count: int) -> Edns | None:
+def _parse_with_dnslib(data: bytes, offset: int, count: int) -> Edns | None:
     """Parse the additional section with dnslib, and return the EDNS OPT record.
 
     Fuzzing made dnslib raise `UnicodeDecodeError`, `RecursionError` and others, so every exception is caught.
@@ -159,7 +159,7 @@ def _parse_unusual(data: bytes, at: int, count: int) -> Edns | None:
 
     try:
         buffer = DNSBuffer(data)
-        buffer.offset = at
+        buffer.offset = offset
         records = [RR.parse(buffer) for _ in range(count)]
         rest = buffer.remaining()
         opts = [record for record in records if record.rtype == rtypes.OPT]
@@ -199,15 +199,15 @@ def opt_record(rcode: int, *, wants_dnssec: bool) -> bytes:
     return b"\0" + _RECORD.pack(rtypes.OPT, EDNS_UDP_BYTES, ttl, 0)
 
 
-def encode_reply(query: Query, reply: Reply, limit: int = MAX_TCP_BYTES) -> bytes:
-    """Encode a reply of at most `limit` bytes; set the TC bit if records are dropped.
+def encode_reply(query: Query, reply: Reply, max_bytes: int = MAX_TCP_BYTES) -> bytes:
+    """Encode a reply of at most `max_bytes` bytes; set the TC bit if records are dropped.
 
     The question and the OPT record are always included. Records are never split or reordered.
     """
     opt = b"" if query.edns is None else opt_record(reply.rcode, wants_dnssec=query.edns.wants_dnssec)
-    room = limit - HEADER_BYTES - len(query.question) - len(opt)
-    answers, room = _that_fit(reply.answers, room)
-    authority, _ = _that_fit(reply.authority, room if len(answers) == len(reply.answers) else 0)
+    capacity = max_bytes - HEADER_BYTES - len(query.question) - len(opt)
+    answers, capacity = _fitting_records(reply.answers, capacity)
+    authority, _ = _fitting_records(reply.authority, capacity if len(answers) == len(reply.answers) else 0)
     flags = QR | RA | query.flags & (RD | CD) | reply.rcode & RCODE
     if reply.is_authoritative:
         flags |= AA
@@ -217,16 +217,16 @@ def encode_reply(query: Query, reply: Reply, limit: int = MAX_TCP_BYTES) -> byte
     return b"".join((header, query.question, *answers, *authority, opt))
 
 
-def _that_fit(records: Sequence[bytes], room: int) -> tuple[Sequence[bytes], int]:
-    """Return the leading records that fit into `room` bytes, and the number of bytes left."""
+def _fitting_records(records: Sequence[bytes], capacity: int) -> tuple[Sequence[bytes], int]:
+    """Return the leading records that fit into `capacity` bytes, and the number of bytes left."""
     for count, encoded in enumerate(records):
-        room -= len(encoded)
-        if room < 0:
+        capacity -= len(encoded)
+        if capacity < 0:
             return records[:count], 0
-    return records, room
+    return records, capacity
 
 
 def encode_error(data: bytes, rcode: int) -> bytes:
     """Encode a header-only error reply that echoes the query's id, opcode and RD bit."""
-    ident, flags, *_ = _HEADER.unpack_from(data)
-    return _HEADER.pack(ident, QR | RA | flags & (OPCODE | RD) | rcode, 0, 0, 0, 0)
+    query_id, flags, *_ = _HEADER.unpack_from(data)
+    return _HEADER.pack(query_id, QR | RA | flags & (OPCODE | RD) | rcode, 0, 0, 0, 0)

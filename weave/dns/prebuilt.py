@@ -28,7 +28,7 @@ FORWARDED: Kind = ("forwarded", "")
 """The counter key for all cached upstream replies."""
 
 
-class _Head(ctypes.Structure):
+class _TableHeader(ctypes.Structure):
     """The leading fields of `struct table` in `prebuilt.c`."""
 
     _fields_ = [
@@ -39,11 +39,11 @@ class _Head(ctypes.Structure):
     ]
 
 
-class PrebuiltTable:
+class NativeReplyCache:
     """The native cache of encoded DNS replies. The whole cache is flushed when it is full."""
 
     @classmethod
-    def create(cls) -> "PrebuiltTable | None":
+    def create(cls) -> "NativeReplyCache | None":
         """Create an empty C cache of DNS replies; return None if the C library is missing."""
         library = _load()
         return None if library is None else cls(library)
@@ -52,8 +52,8 @@ class PrebuiltTable:
         self._library = library
         # An anonymous mapping uses memory only for pages that were written.
         self._memory = mmap.mmap(-1, ctypes.c_uint32.in_dll(library, "table_bytes").value)
-        self._head = _Head.from_buffer(self._memory)
-        self._at = ctypes.addressof(self._head)
+        self._head = _TableHeader.from_buffer(self._memory)
+        self._pointer = ctypes.addressof(self._head)
         self._kinds: dict[Kind, int] = {}
 
     @property
@@ -61,51 +61,59 @@ class PrebuiltTable:
         """Return the number of cache hits, by query type and response code."""
         return Counter({kind: self._head.hits[index] for kind, index in self._kinds.items()})
 
-    def admit(self, networks: Sequence[IPNetwork]) -> None:
+    def set_client_acl(self, networks: Sequence[IPNetwork]) -> None:
         """Set the client ACL of the C reply cache.
 
         The ACL holds at most `NETWORKS` subnets. Clients in the remaining subnets are served in Python.
         """
-        masked = [_masked(network) for network in networks[:NETWORKS]]
-        self._library.admit(self._at, b"".join(masked), len(masked))
+        masked = [_address_and_mask(network) for network in networks[:NETWORKS]]
+        self._library.admit(self._pointer, b"".join(masked), len(masked))
 
-    def keep(self, query: bytes, name_bytes: int, replies: Sequence[bytes], kind: Kind, *, until: float = inf) -> None:
+    def put(
+        self, query: bytes, name_bytes: int, replies: Sequence[bytes], kind: Kind, *, expires_at: float = inf
+    ) -> None:
         """Cache the encoded replies to a query. The cache serves them round-robin."""
         if len(query) > MAX_PREBUILT_QUERY_BYTES or max(map(len, replies)) > EDNS_UDP_BYTES:
             return  # the library does not check this
         index = self._kinds.setdefault(kind, len(self._kinds))
         ends = (ctypes.c_uint16 * len(replies))(*accumulate(map(len, replies)))
-        self._library.keep(self._at, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, until)
+        self._library.keep(
+            self._pointer, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, expires_at
+        )
 
-    def forget(self) -> None:
+    def flush(self) -> None:
         """Flush the cache of encoded DNS replies."""
-        self._library.forget(self._at)
+        self._library.forget(self._pointer)
 
-    def serve(self, descriptor: int, queries_at: int, replies_at: int, now: float) -> tuple[int, list[int]]:
+    def serve(self, descriptor: int, queries_pointer: int, replies_pointer: int, now: float) -> tuple[int, list[int]]:
         """Receive batches of queries and answer them from the cache; stop at the first batch with a cache miss.
 
         Return the number of queries in the last batch, and the indexes of its cache misses. The number is 0 if no
         queries remain, and -1 after an error (see `ctypes.get_errno()`). The replies to that batch's cache hits are
-        left in the buffer at `replies_at`, and the caller must send them.
+        left in the buffer at `replies_pointer`, and the caller must send them.
         """
-        count = self._library.serve(self._at, descriptor, queries_at, replies_at, now)
+        count = self._library.serve(self._pointer, descriptor, queries_pointer, replies_pointer, now)
         return count, self._head.others[: self._head.other_count] if count > 0 else []
 
-    def take_lost(self) -> int:
+    def take_unsent_count(self) -> int:
         """Return how many replies could not be sent since the last call."""
-        lost, self._head.lost = self._head.lost, 0
+        lost = self._head.lost
+        self._head.lost = 0
         return int(lost)
 
 
-def _masked(network: IPNetwork) -> bytes:
+def _address_and_mask(network: IPNetwork) -> bytes:
     """Return an address and its mask, 16 bytes each. IPv4 addresses are written as ::ffff:a.b.c.d."""
-    address, mask = network.network_address.packed, network.netmask.packed
+    address = network.network_address.packed
+    mask = network.netmask.packed
     return address + mask if network.version == 6 else _IPV4_PREFIX + address + b"\xff" * 12 + mask
 
 
 @cache
 def _load() -> ctypes.CDLL | None:
-    pointer, number, data = ctypes.c_void_p, ctypes.c_uint32, ctypes.c_char_p
+    pointer = ctypes.c_void_p
+    number = ctypes.c_uint32
+    data = ctypes.c_char_p
     try:
         library = ctypes.CDLL(str(LIBRARY), use_errno=True)
         for name, result, *arguments in (
@@ -115,7 +123,8 @@ def _load() -> ctypes.CDLL | None:
             ("serve", ctypes.c_int, pointer, ctypes.c_int, pointer, pointer, ctypes.c_double),
         ):
             function = getattr(library, name)
-            function.restype, function.argtypes = result, arguments
+            function.restype = result
+            function.argtypes = arguments
     except (OSError, AttributeError):  # missing, or built from older sources
         return None
     return library

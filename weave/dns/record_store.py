@@ -73,11 +73,11 @@ _LOOPBACK = {rtypes.A: bytes((127, 0, 0, 1)), rtypes.AAAA: bytes(15) + b"\1"}
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ResolvedAddress:
     """A lookup result: one IP address of a DNS name."""
 
     address: IPAddress
-    is_here: bool
+    is_local: bool
     """Whether the address belongs to this host."""
 
 
@@ -119,15 +119,15 @@ class RecordStore:
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._me = me
         self._ranges = tuple(sorted(ranges, key=lambda net: (net.version, net)))
-        self._serving: tuple[IPAddress, ...] = ()
+        self._server_addresses: tuple[IPAddress, ...] = ()
         self._reachable: frozenset[PeerName] = frozenset((me,))
         self._recently_reachable: frozenset[PeerName] = frozenset()
         self._entries: dict[_EntryKey, NameEntry] = {}
-        self._own: dict[str, dict[bytes, NameEntry]] = {}
+        self._local_entries: dict[str, dict[bytes, NameEntry]] = {}
         """The local entries, by container and key."""
         self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
         """Entries by name, and by reverse name."""
-        self._below: Counter[Labels] = Counter()
+        self._subtree_counts: Counter[Labels] = Counter()
         """The number of entries in the subdomains of each name."""
         self._services: dict[str, dict[IPAddress, tuple[bytes, bytes]]] = {}
         """The entries of services. Each host derives them locally, so that they do not depend on another host."""
@@ -154,7 +154,8 @@ class RecordStore:
         peers |= {self._me}
         if (peers, recent) != (self._reachable, self._recently_reachable):
             returned = peers - self._reachable
-            self._reachable, self._recently_reachable = peers, recent
+            self._reachable = peers
+            self._recently_reachable = recent
             self.generation += 1
             for (owner, _), entry in self._entries.items() if returned else ():
                 if owner in returned:
@@ -162,7 +163,7 @@ class RecordStore:
 
     def serve_at(self, addresses: Sequence[IPAddress]) -> None:
         """Set the IP addresses to which the name of the local DNS server resolves."""
-        self._serving = tuple(sorted(addresses, key=lambda a: (a.version, a)))
+        self._server_addresses = tuple(sorted(addresses, key=lambda a: (a.version, a)))
         self.generation += 1
 
     def networks_changed(self) -> None:
@@ -179,7 +180,8 @@ class RecordStore:
 
     def serve_name(self, name: str, addresses: Sequence[IPAddress]) -> None:
         """Set the IPs to which a service name resolves. An empty list removes the name."""
-        old, new = self._services.pop(name, {}), {}
+        old = self._services.pop(name, {})
+        new = {}
         with suppress(LocalError):  # too long for the domain
             new = {address: self.add(SERVICE, name, address) for address in addresses}
         if new:
@@ -208,30 +210,30 @@ class RecordStore:
             return
         self._entries[entry_key] = entry
         if entry_key[0] == self._me:
-            self._own.setdefault(entry.container, {})[entry_key[1]] = entry
+            self._local_entries.setdefault(entry.container, {})[entry_key[1]] = entry
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_of(entry.address)):
             self._nodes.setdefault(labels, {})[entry_key] = entry
             for depth in range(1, len(labels)):
-                self._below[labels[depth:]] += 1
+                self._subtree_counts[labels[depth:]] += 1
 
     def _remove_entry(self, entry_key: _EntryKey) -> None:
         entry = self._entries.pop(entry_key, None)
         if entry is None:
             return
         if entry_key[0] == self._me:
-            del self._own[entry.container][entry_key[1]]
-            if not self._own[entry.container]:
-                del self._own[entry.container]
+            del self._local_entries[entry.container][entry_key[1]]
+            if not self._local_entries[entry.container]:
+                del self._local_entries[entry.container]
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_of(entry.address)):
             del self._nodes[labels][entry_key]
             if not self._nodes[labels]:
                 del self._nodes[labels]
             for depth in range(1, len(labels)):
-                self._below[labels[depth:]] -= 1
-                if not self._below[labels[depth:]]:
-                    del self._below[labels[depth:]]
+                self._subtree_counts[labels[depth:]] -= 1
+                if not self._subtree_counts[labels[depth:]]:
+                    del self._subtree_counts[labels[depth:]]
 
     # --- local registrations ----------------------------------------------------------------------------------
 
@@ -247,11 +249,11 @@ class RecordStore:
     def remove(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> list[bytes]:
         """Return the keys of the local entries that match all given arguments, sorted. The caller deletes them."""
         name = None if fqdn is None else registered_name(fqdn, self.domain)
-        containers = self._own.keys() if container is None else self._own.keys() & {container}
+        containers = self._local_entries.keys() if container is None else self._local_entries.keys() & {container}
         return sorted(
             key
-            for each in containers - {SERVICE}
-            for key, entry in self._own[each].items()
+            for owner_id in containers - {SERVICE}
+            for key, entry in self._local_entries[owner_id].items()
             if name in (None, entry.fqdn) and address in (None, entry.address)
         )
 
@@ -264,47 +266,49 @@ class RecordStore:
         """
         if name[-1:] == LOCALHOST:
             return _localhost(qtype)
-        found = self._in_kubernetes(name, qtype)
-        if found.outcome is LookupOutcome.FOREIGN and name[-len(self.apex) :] == self.apex:
-            found = self._at(name, self.apex, qtype)
-        elif found.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
-            return self._reverse(name, qtype)
-        is_premature = any(self.is_syncing.all()) and self._may_be_imported(name, found)
-        return LookupResult(LookupOutcome.SERVFAIL) if is_premature else found
+        result = self._lookup_kubernetes(name, qtype)
+        if result.outcome is LookupOutcome.FOREIGN and name[-len(self.apex) :] == self.apex:
+            result = self._lookup_in_zone(name, self.apex, qtype)
+        elif result.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
+            return self._lookup_reverse(name, qtype)
+        is_premature = any(self.is_syncing.all()) and self._may_be_imported(name, result)
+        return LookupResult(LookupOutcome.SERVFAIL) if is_premature else result
 
-    def _may_be_imported(self, name: Labels, found: LookupResult) -> bool:
+    def _may_be_imported(self, name: Labels, result: LookupResult) -> bool:
         """Return whether a lookup found no record of any type, in a zone that has names of the joined clusters."""
-        if self.clusterset is not None and found.zone == self.clusterset.apex:
-            return found.outcome is LookupOutcome.NXDOMAIN
-        return found.zone == self.apex and not found.rdatas and not self._sets(name, self.apex)
+        if self.clusterset is not None and result.zone == self.clusterset.apex:
+            return result.outcome is LookupOutcome.NXDOMAIN
+        return result.zone == self.apex and not result.rdatas and not self._rrsets(name, self.apex)
 
-    def _in_kubernetes(self, name: Labels, qtype: int) -> LookupResult:
+    def _lookup_kubernetes(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a name in the cluster domain, then in `clusterset.local`."""
-        found = FOREIGN if self.cluster is None else self.cluster.lookup(name, qtype)
-        return self.clusterset.lookup(name, qtype) if found is FOREIGN and self.clusterset is not None else found
+        result = FOREIGN if self.cluster is None else self.cluster.lookup(name, qtype)
+        return self.clusterset.lookup(name, qtype) if result is FOREIGN and self.clusterset is not None else result
 
     def single_label(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a single-label name such as `db` by appending the weave domain."""
-        return self._at(name + self.apex, self.apex, qtype)
+        return self._lookup_in_zone(name + self.apex, self.apex, qtype)
 
     def addresses(self, fqdn: str) -> list[IPAddress]:
         """Resolve a user-supplied name to its sorted addresses; empty if the name does not exist."""
         if is_registrable(full := fqdn.strip().lower().rstrip(".") + "."):
-            found = [self._in_kubernetes(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
-            if found[0].outcome is not LookupOutcome.FOREIGN:
-                return [ip_address(rdata) for each in found if each.rtype in _LOOPBACK for rdata in each.rdatas]
+            results = [self._lookup_kubernetes(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
+            if results[0].outcome is not LookupOutcome.FOREIGN:
+                return [ip_address(rdata) for result in results if result.rtype in _LOOPBACK for rdata in result.rdatas]
         if self._qualified_apex[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
             fqdn = f"{fqdn.strip().rstrip('.')}.{self.domain}"  # `db.east`: the domain is optional
         try:
             name = labels_of(registered_name(fqdn, self.domain))
         except LocalError:
             return []
-        live = {address for _, address in self._preferred(self._live(name))} or {
-            found.address for found in self.in_networks(name, (COMMON,))
+        live = {address for _, address in self._prefer_service_ips(self._reachable_addresses(name))} or {
+            resolved.address for resolved in self.in_networks(name, (COMMON,))
         }
         return sorted(live, key=lambda a: (a.version, a))
 
-    def in_networks(self, name: Labels, networks: Collection[str], named: Collection[str] | None = None) -> list[Found]:
+    def in_networks(
+        self, name: Labels, networks: Collection[str], named: Collection[str] | None = None
+    ) -> list[ResolvedAddress]:
         """Resolve a name in the weave domain to its reachable addresses within the Docker `networks`.
 
         If no address is found, try the name as NAME.NETWORK, such as `db.shop_back`. `named` lists the allowed values
@@ -312,24 +316,28 @@ class RecordStore:
         `networks` includes `COMMON`, and the name is not registered in `COMMON`. `COMMON` is the network of all
         containers that are not in an isolated Docker network.
         """
-        found = self._preferred(
-            [(owner, address) for owner, address in self._live(name) if self.network_of(address) in networks]
+        candidates = self._prefer_service_ips(
+            [
+                (owner, address)
+                for owner, address in self._reachable_addresses(name)
+                if self.network_of(address) in networks
+            ]
         )
         inner = len(name) - len(self.apex)
-        for end in range(1, 0 if found else inner):
+        for end in range(1, 0 if candidates else inner):
             network = b".".join(name[end:inner]).decode(errors="replace")
-            found = [
+            candidates = [
                 (owner, address)
-                for owner, address in self._live(name[:end] + self.apex)
+                for owner, address in self._reachable_addresses(name[:end] + self.apex)
                 if (full := self.network_of(address)).lower() == network and (named is None or full in named)
             ]
-            if found:
+            if candidates:
                 break
-        if not found and named is None and COMMON in networks and not self._has_node(name):
-            found = self._in_clusters(name)
-        return [Found(address, owner == self._me) for owner, address in found]
+        if not candidates and named is None and COMMON in networks and not self._has_node(name):
+            candidates = self._resolve_in_clusters(name)
+        return [ResolvedAddress(address, owner == self._me) for owner, address in candidates]
 
-    def _in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
+    def _resolve_in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name that may include a cluster name, such as `db.east.weave.local`.
 
         If the name includes the local cluster's name, use the local cluster's records. Otherwise use the records of the
@@ -338,7 +346,9 @@ class RecordStore:
         plain = self._unqualified(name)
         if plain is None:
             return [] if name == self.name_server else self.joined.addresses(name)
-        return self._preferred([item for item in self._live(plain) if self.network_of(item[1]) == COMMON])
+        return self._prefer_service_ips(
+            [candidate for candidate in self._reachable_addresses(plain) if self.network_of(candidate[1]) == COMMON]
+        )
 
     def _unqualified(self, name: Labels) -> Labels | None:
         """Remove the local cluster's name from a DNS name: in the cluster `east`, `db.east` becomes `db`.
@@ -350,7 +360,7 @@ class RecordStore:
 
     def names(self, address: IPAddress) -> list[str]:
         """Return the sorted DNS names that resolve to an address."""
-        return sorted(self._live_names(reverse_of(address)))
+        return sorted(self._reachable_names(reverse_of(address)))
 
     def entries(self) -> list[NameRecord]:
         """Return all DNS registrations, sorted by name, address, owner and container."""
@@ -360,13 +370,13 @@ class RecordStore:
         ]
         return sorted(rows, key=lambda r: (r.fqdn, r.address.version, r.address, r.origin, r.container))
 
-    def _reverse(self, name: Labels, qtype: int) -> LookupResult:
+    def _lookup_reverse(self, name: Labels, qtype: int) -> LookupResult:
         network = reverse_network(name)
         served = self._range_of(network) if network is not None else None
         if served is not None:
-            return self._at(name, name[-reverse_apex_depth(served) :], qtype)
+            return self._lookup_in_zone(name, name[-reverse_apex_depth(served) :], qtype)
         if (name in self._nodes or self.joined.names(name)) and qtype in (rtypes.PTR, rtypes.ANY):
-            return self._at(name, name, qtype)
+            return self._lookup_in_zone(name, name, qtype)
         return self._below_reverse_name(name, qtype)
 
     def _below_reverse_name(self, name: Labels, qtype: int) -> LookupResult:
@@ -375,7 +385,7 @@ class RecordStore:
             network = reverse_network(name[depth:])
             served = self._range_of(network) if network is not None else None
             if served is not None:
-                return self._at(name, name[-reverse_apex_depth(served) :], qtype)
+                return self._lookup_in_zone(name, name[-reverse_apex_depth(served) :], qtype)
         return FOREIGN
 
     def _range_of(self, network: IPNetwork) -> IPNetwork | None:
@@ -385,9 +395,9 @@ class RecordStore:
                 return served
         return None
 
-    def _at(self, name: Labels, zone: Labels, qtype: int) -> LookupResult:
+    def _lookup_in_zone(self, name: Labels, zone: Labels, qtype: int) -> LookupResult:
         """Look up a name in a local zone."""
-        sets = self._sets(name, zone)
+        sets = self._rrsets(name, zone)
         if qtype == rtypes.ANY:
             qtype = next((rtype for rtype, rdatas in sets.items() if rdatas), qtype)  # one is enough (RFC 8482)
         if sets.get(qtype):
@@ -396,7 +406,11 @@ class RecordStore:
             name == zone
             or bool(sets)
             or self.joined.exists(name)
-            or any(self._has_node(each) or each in self._below for each in (name, self._unqualified(name)) if each)
+            or any(
+                self._has_node(variant) or variant in self._subtree_counts
+                for variant in (name, self._unqualified(name))
+                if variant
+            )
         )
         return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
@@ -406,16 +420,18 @@ class RecordStore:
         entries = self._nodes.get(name, {}).values()
         return any(is_reverse or self.network_of(entry.address) == COMMON for entry in entries)
 
-    def _sets(self, name: Labels, zone: Labels) -> dict[int, tuple[bytes, ...]]:
+    def _rrsets(self, name: Labels, zone: Labels) -> dict[int, tuple[bytes, ...]]:
         """Return a name's RRsets in wire format, keyed by record type. Their order matters: ANY gets only the first."""
         sets: dict[int, tuple[bytes, ...]] = {}
         if name == zone:
             sets = {rtypes.SOA: (self.soa(),), rtypes.NS: (wire_of(self.name_server),)}
         if name[-len(self.apex) :] != self.apex:
-            names = tuple(wire_of(labels_of(fqdn)) for fqdn in sorted(self._live_names(name)))
+            names = tuple(wire_of(labels_of(fqdn)) for fqdn in sorted(self._reachable_names(name)))
             return {rtypes.PTR: names, **sets} if names else sets
-        here = {found.address for found in self.in_networks(name, (COMMON,))}
-        live = sorted(here, key=lambda a: (a.version, a)) or (self._serving if name == self.name_server else ())
+        here = {resolved.address for resolved in self.in_networks(name, (COMMON,))}
+        live = sorted(here, key=lambda a: (a.version, a)) or (
+            self._server_addresses if name == self.name_server else ()
+        )
         for rtype, version in ((rtypes.A, 4), (rtypes.AAAA, 6)):
             packed = tuple(address.packed for address in live if address.version == version)
             if packed:
@@ -426,18 +442,22 @@ class RecordStore:
         """Return the SOA RDATA that all local zones share. The serial increases with each record change."""
         return self._soa_names + _SOA_TIMERS.pack(self.generation & 0xFFFFFFFF, 3600, 600, 86400, self.ttl)
 
-    def _live_names(self, reverse: Labels) -> set[str]:
-        return {entry.fqdn for _, entry in self._live_entries(reverse)} or self.joined.names(reverse)
+    def _reachable_names(self, reverse: Labels) -> set[str]:
+        return {entry.fqdn for _, entry in self._reachable_entries(reverse)} or self.joined.names(reverse)
 
-    def _preferred(self, found: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
-        """Return only the service IPs in `found`, or all of `found` if it has no service IP."""
-        services = [item for item in found if item[1] in self._service_addresses] if self._service_addresses else []
-        return services or found
+    def _prefer_service_ips(self, candidates: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
+        """Return only the service IPs in `candidates`, or all of `candidates` if it has no service IP."""
+        services = (
+            [candidate for candidate in candidates if candidate[1] in self._service_addresses]
+            if self._service_addresses
+            else []
+        )
+        return services or candidates
 
-    def _live(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
-        return [(owner, entry.address) for owner, entry in self._live_entries(name)]
+    def _reachable_addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
+        return [(owner, entry.address) for owner, entry in self._reachable_entries(name)]
 
-    def _live_entries(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
+    def _reachable_entries(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
         node = self._nodes.get(name, {})
         live = [(owner, entry) for (owner, _), entry in node.items() if owner in self._reachable]
         return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable]

@@ -45,12 +45,12 @@ class UpstreamQuery:
     @property
     def key(self) -> QuestionKey:
         """Return the query's cache key. Queries with the same key can share one upstream reply."""
-        return folded(self.question), self.flags, self.wants_dnssec
+        return lower_case_question(self.question), self.flags, self.wants_dnssec
 
-    def encode(self, ident: int, *, with_edns: bool = True) -> bytes:
+    def encode(self, query_id: int, *, with_edns: bool = True) -> bytes:
         """Encode the query in DNS wire format, for sending to an upstream server."""
         opt = opt_record(0, wants_dnssec=self.wants_dnssec) if with_edns else b""
-        return _HEADER.pack(ident, self.flags, 1, 0, 0, 1 if opt else 0) + self.question + opt
+        return _HEADER.pack(query_id, self.flags, 1, 0, 0, 1 if opt else 0) + self.question + opt
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +60,9 @@ class UpstreamReply:
     data: bytes
     rcode: int
     question_bytes: int
-    ends: tuple[tuple[int, ...], ...]
+    record_end_offsets: tuple[tuple[int, ...], ...]
     """The offset of the end of each record, by section: answer, authority, additional."""
-    ttls: tuple[int, ...]
+    ttl_offsets: tuple[int, ...]
     """The offsets of the TTLs."""
     lifetime_s: int
     """How long the reply may be cached, in seconds."""
@@ -83,52 +83,52 @@ def upstream_query(query: Query) -> UpstreamQuery:
     return UpstreamQuery(query.question, query.flags & (RD | CD), query.edns is not None and query.edns.wants_dnssec)
 
 
-def folded(question: bytes) -> bytes:
+def lower_case_question(question: bytes) -> bytes:
     """Return a DNS question section with the QNAME in lower case."""
     return question[:-_TYPE_AND_CLASS_BYTES].lower() + question[-_TYPE_AND_CLASS_BYTES:]
 
 
-def is_reply_to(data: bytes, outgoing: UpstreamQuery, ident: int) -> bool:
+def is_reply_to(data: bytes, query: UpstreamQuery, query_id: int) -> bool:
     """Return whether `data` matches a query's id and, if `data` has a question section, its question."""
     if len(data) < HEADER_BYTES:
         return False
     got, flags, questions, *_ = _HEADER.unpack_from(data)
-    if got != ident or not flags & QR or flags & OPCODE:
+    if got != query_id or not flags & QR or flags & OPCODE:
         return False
     if questions == 0:
         return flags & RCODE in _WITHOUT_QUESTION
-    repeated = data[HEADER_BYTES : HEADER_BYTES + len(outgoing.question)]
-    return questions == 1 and folded(repeated) == folded(outgoing.question)
+    repeated = data[HEADER_BYTES : HEADER_BYTES + len(query.question)]
+    return questions == 1 and lower_case_question(repeated) == lower_case_question(query.question)
 
 
 # --- reading a reply ------------------------------------------------------------------------------------------------
 
 
-def read_reply(data: bytes, outgoing: UpstreamQuery) -> UpstreamReply:
+def read_reply(data: bytes, query: UpstreamQuery) -> UpstreamReply:
     """Parse a reply that `is_reply_to` has accepted; raise `BadReply` if it is invalid."""
     _, flags, questions, *counts = _HEADER.unpack_from(data)
-    question_bytes = len(outgoing.question) if questions else 0
+    question_bytes = len(query.question) if questions else 0
     if sum(counts) > MAX_REPLY_RECORDS:
         raise BadReply(f"{sum(counts)} records")
     try:
-        return _Reader(data, HEADER_BYTES + question_bytes, outgoing.qtype).read(flags, question_bytes, counts)
+        return _ReplyParser(data, HEADER_BYTES + question_bytes, query.qtype).read(flags, question_bytes, counts)
     except (struct.error, IndexError) as exc:
         raise BadReply("cut off") from exc
 
 
-class _Reader:
+class _ReplyParser:
     """Parses the records of one reply."""
 
     def __init__(self, data: bytes, start: int, qtype: int) -> None:
         self._data = data
-        self._at = start
+        self._offset = start
         self._qtype = qtype
         self._rtypes: list[int] = []
-        self._ttls: list[int] = []
-        self._negative_s = 0
-        self._least_s = MAX_CACHED_S
+        self._ttl_offsets: list[int] = []
+        self._negative_ttl_s = 0
+        self._min_ttl_s = MAX_CACHED_S
         self._extended_rcode = 0
-        self._opt_at: int | None = None
+        self._opt_offset: int | None = None
 
     def read(self, flags: int, question_bytes: int, counts: list[int]) -> UpstreamReply:
         ends: list[tuple[int, ...]] = []
@@ -136,49 +136,49 @@ class _Reader:
             section = []
             for _ in range(count):
                 end = self._record()
-                if self._opt_at is None:
+                if self._opt_offset is None:
                     section.append(end)
             ends.append(tuple(section))
-        if self._at > len(self._data):
+        if self._offset > len(self._data):
             raise BadReply("cut off")
         rcode = flags & RCODE | self._extended_rcode << 4
-        data = self._data if self._opt_at is None else self._data[: self._opt_at]
+        data = self._data if self._opt_offset is None else self._data[: self._opt_offset]
         return UpstreamReply(
             data,
             rcode,
             question_bytes,
             tuple(ends),
-            tuple(self._ttls),
+            tuple(self._ttl_offsets),
             self._lifetime_s(rcode, self._rtypes[: len(ends[0])]),
         )
 
     def _record(self) -> int:
         """Parse one resource record and return its end offset. Discard the OPT record and any later records."""
-        start = self._at
-        fixed = self._after_name(start)
+        start = self._offset
+        fixed = self._skip_name(start)
         rtype, _, ttl, length = _RECORD.unpack_from(self._data, fixed)
-        self._at = fixed + _RECORD.size + length
+        self._offset = fixed + _RECORD.size + length
         if rtype == rtypes.OPT:
-            self._opt_at = start if self._opt_at is None else self._opt_at
+            self._opt_offset = start if self._opt_offset is None else self._opt_offset
             self._extended_rcode = ttl >> 24
-        elif self._opt_at is None:
+        elif self._opt_offset is None:
             self._rtypes.append(rtype)
-            self._ttls.append(fixed + 4)
+            self._ttl_offsets.append(fixed + 4)
             ttl = 0 if ttl >> 31 else ttl  # RFC 2181, section 8
-            self._least_s = min(self._least_s, ttl)
+            self._min_ttl_s = min(self._min_ttl_s, ttl)
             if rtype == rtypes.SOA and length > _SOA_TIMERS_BYTES:
-                minimum = int.from_bytes(self._data[self._at - 4 : self._at])
-                self._negative_s = min(ttl, minimum, MAX_NEGATIVE_CACHED_S)
-        return self._at
+                minimum = int.from_bytes(self._data[self._offset - 4 : self._offset])
+                self._negative_ttl_s = min(ttl, minimum, MAX_NEGATIVE_CACHED_S)
+        return self._offset
 
-    def _after_name(self, at: int) -> int:
-        while length := self._data[at]:
+    def _skip_name(self, offset: int) -> int:
+        while length := self._data[offset]:
             if length >= 0xC0:
-                return at + 2
+                return offset + 2
             if length > MAX_LABEL_BYTES:
                 raise BadReply("invalid reply: unknown label type")
-            at += 1 + length
-        return at + 1
+            offset += 1 + length
+        return offset + 1
 
     def _lifetime_s(self, rcode: int, answers: list[int]) -> int:
         """Return how many seconds an upstream reply may be cached. `answers` holds its answer record types.
@@ -188,31 +188,31 @@ class _Reader:
         """
         is_positive = self._qtype in answers or (self._qtype == rtypes.ANY and bool(answers))
         if rcode == rtypes.NOERROR and is_positive:
-            return self._least_s
-        return min(self._least_s, self._negative_s) if rcode in (rtypes.NOERROR, rtypes.NXDOMAIN) else 0
+            return self._min_ttl_s
+        return min(self._min_ttl_s, self._negative_ttl_s) if rcode in (rtypes.NOERROR, rtypes.NXDOMAIN) else 0
 
 
 # --- replying to the client -----------------------------------------------------------------------------------------
 
 
-def relay(query: Query, reply: UpstreamReply, limit: int, age_s: int = 0) -> bytes:
-    """Build the client's reply from an upstream reply: reduce the TTLs by `age_s`, and truncate to `limit` bytes.
+def relay(query: Query, reply: UpstreamReply, max_bytes: int, age_s: int = 0) -> bytes:
+    """Build the client's reply from an upstream reply: reduce the TTLs by `age_s`, and truncate to `max_bytes` bytes.
 
     The upstream's AD bit, "verified by DNSSEC", is removed, because this server does not validate (RFC 4035, 3.2.3).
 
     If the upstream reply is truncated, a TCP client gets SERVFAIL, because it would treat the reply as complete.
     """
-    is_stream = limit == MAX_TCP_BYTES
+    is_stream = max_bytes == MAX_TCP_BYTES
     if not reply.question_bytes or reply.rcode > RCODE or (reply.is_truncated and is_stream):
         return servfail(query)
     wants_dnssec = query.edns is not None and query.edns.wants_dnssec
     opt = b"" if query.edns is None else opt_record(reply.rcode, wants_dnssec=wants_dnssec)
-    counts, end = _that_fit(reply, limit - len(opt))
+    counts, end = _count_fitting(reply, max_bytes - len(opt))
     flags = int.from_bytes(reply.data[2:4]) & ~(AA | AD | RD | CD) | query.flags & (RD | CD) | QR | RA
-    if counts[:2] != [len(section) for section in reply.ends[:2]]:
+    if counts[:2] != [len(section) for section in reply.record_end_offsets[:2]]:
         flags |= TC
     header = _HEADER.pack(query.id, flags, 1, counts[0], counts[1], counts[2] + (1 if opt else 0))
-    body = _aged(reply, age_s) if age_s else reply.data
+    body = _with_reduced_ttls(reply, age_s) if age_s else reply.data
     return header + query.question + body[HEADER_BYTES + reply.question_bytes : end] + opt
 
 
@@ -223,22 +223,22 @@ def servfail(query: Query) -> bytes:
     return _HEADER.pack(query.id, flags, 1, 0, 0, 1 if opt else 0) + query.question + opt
 
 
-def _that_fit(reply: UpstreamReply, limit: int) -> tuple[list[int], int]:
-    """Return how many records of each DNS section fit into `limit` bytes, and the offset at which they end."""
+def _count_fitting(reply: UpstreamReply, max_bytes: int) -> tuple[list[int], int]:
+    """Return how many records of each DNS section fit into `max_bytes` bytes, and the offset at which they end."""
     last = HEADER_BYTES + reply.question_bytes
     counts = []
     is_full = False
-    for section in reply.ends:
-        fitting = [] if is_full else [end for end in section if end <= limit]
+    for section in reply.record_end_offsets:
+        fitting = [] if is_full else [end for end in section if end <= max_bytes]
         is_full = is_full or len(fitting) < len(section)
         last = fitting[-1] if fitting else last
         counts.append(len(fitting))
     return counts, last
 
 
-def _aged(reply: UpstreamReply, age_s: int) -> bytes:
+def _with_reduced_ttls(reply: UpstreamReply, age_s: int) -> bytes:
     data = bytearray(reply.data)
-    for at in reply.ttls:
+    for at in reply.ttl_offsets:
         ttl = int.from_bytes(data[at : at + 4])
         data[at : at + 4] = max(0, ttl - age_s).to_bytes(4)
     return bytes(data)

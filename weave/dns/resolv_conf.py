@@ -8,12 +8,12 @@ from weave.dns.limits import MAX_UPSTREAMS, PENALTY_S
 
 def name_servers(text: str) -> tuple[str, ...]:
     """Return the addresses in `nameserver` lines, in order and without duplicates; keep scopes such as `%eth0`."""
-    found: dict[str, None] = {}
+    servers: dict[str, None] = {}
     for line in text.splitlines():
         words = line.split()
         if len(words) >= 2 and words[0] == "nameserver" and is_address(without_zone(words[1])):
-            found[words[1]] = None
-    return tuple(found)[:MAX_UPSTREAMS]
+            servers[words[1]] = None
+    return tuple(servers)[:MAX_UPSTREAMS]
 
 
 class UpstreamServers:
@@ -21,35 +21,35 @@ class UpstreamServers:
 
     def __init__(self) -> None:
         self.servers: tuple[str, ...] = ()
-        self._listed: tuple[str, ...] = ()
-        self._ours: frozenset[str] = frozenset()
+        self._configured: tuple[str, ...] = ()
+        self._local_addresses: frozenset[str] = frozenset()
         self._penalised_until: dict[str, float] = {}
 
-    def use(self, listed: Sequence[str]) -> bool:
+    def set_servers(self, configured: Sequence[str]) -> bool:
         """Replace the list of servers; return whether that changed the server list."""
-        self._listed = tuple(listed)
+        self._configured = tuple(configured)
         return self._reconcile()
 
-    def avoid(self, ours: Collection[str]) -> bool:
+    def exclude(self, local_addresses: Collection[str]) -> bool:
         """Exclude the local listen addresses from the upstream servers; return whether the server list changed."""
-        self._ours = frozenset(ours)
+        self._local_addresses = frozenset(local_addresses)
         return self._reconcile()
 
-    def order(self, now: float) -> list[str]:
+    def query_order(self, now: float) -> list[str]:
         """Return the servers in the order in which to query them: as listed, but with recently failed servers last."""
         return sorted(self.servers, key=lambda server: self._penalised_until.get(server, now) > now)
 
-    def failed(self, server: str, now: float) -> None:
+    def mark_failed(self, server: str, now: float) -> None:
         """Mark an upstream server as recently failed."""
         self._penalised_until[server] = now + PENALTY_S
 
-    def succeeded(self, server: str) -> None:
+    def mark_succeeded(self, server: str) -> None:
         """Clear an upstream server's failure mark."""
         self._penalised_until.pop(server, None)
 
     def _reconcile(self) -> bool:
         before = self.servers
-        self.servers = tuple(server for server in self._listed if server not in self._ours)
+        self.servers = tuple(server for server in self._configured if server not in self._local_addresses)
         kept = {server: until for server, until in self._penalised_until.items() if server in self.servers}
         self._penalised_until = kept
         return self.servers != before

@@ -17,14 +17,14 @@ import trio
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.dns.limits import MAX_FORWARDED
-from weave.dns.listen_address import ListenAddress, Sockets
-from weave.dns.prebuilt import PrebuiltTable
+from weave.dns.listen_address import ListenAddress, ListenSockets
+from weave.dns.prebuilt import NativeReplyCache
 from weave.dns.record_store import RecordStore
 from weave.dns.relay import servfail
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.tcp import TcpListener
 from weave.dns.udp import SendReply, UdpListener
-from weave.dns.upstream import Upstream
+from weave.dns.upstream import Forwarder
 from weave.logs import fields
 
 log = logging.getLogger(__name__)
@@ -59,18 +59,18 @@ class DnsServer:
         self._record_store = catalogue
         self._config = config
         self._on_problem = on_problem
-        table = PrebuiltTable.create()
+        table = NativeReplyCache.create()
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
-        self._responder = Responder(catalogue, clients=config.clients, table=table)
-        self._upstream = Upstream(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
-        self._wanted: tuple[IPAddress, ...] = ()
+        self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
+        self._upstream = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
+        self._desired_addresses: tuple[IPAddress, ...] = ()
         self._changed = trio.Event()
-        self._served: dict[IPAddress, ListenAddress] = {}
+        self._listeners: dict[IPAddress, ListenAddress] = {}
         self._is_rewritten = True
         self._fallbacks: dict[IPAddress, ListenAddress] = {}
         """The listeners at the clients' port, while the kernel does not rewrite the port."""
-        self._waiting = 0
+        self._pending_forwards = 0
         """Number of forwarded UDP queries that wait for a reply."""
         self._drops: Counter[str] = Counter()
         self._connections: set[trio.SocketStream] = set()
@@ -79,8 +79,8 @@ class DnsServer:
 
     def listen(self, addresses: Sequence[IPAddress], *, shared: Sequence[IPAddress] = ()) -> None:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
-        self._wanted = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
-        self._upstream.avoid({str(address) for address in self._wanted})
+        self._desired_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
+        self._upstream.exclude({str(address) for address in self._desired_addresses})
         self._record_store.serve_at(addresses or shared)
         self._changed.set()
 
@@ -92,20 +92,20 @@ class DnsServer:
 
     def serve(self, clients: Sequence[IPNetwork]) -> None:
         """Set the client ACL: the source addresses that may query, besides this host's addresses."""
-        self._responder.serve(clients)
+        self._responder.set_client_acl(clients)
 
     # --- status -------------------------------------------------------------------------------------------------
 
     @property
     def bound(self) -> Mapping[IPAddress, int]:
         """Return the currently bound listen addresses, each with the port to which clients send queries."""
-        ports = {address: served.bound_port for address, served in self._served.items()}
+        ports = {address: served.bound_port for address, served in self._listeners.items()}
         return {address: self._config.port or port for address, port in ports.items() if port is not None}
 
     @property
     def problems(self) -> list[str]:
         """Return the error message of each failed listen address."""
-        listeners = [*self._served.values(), *self._fallbacks.values()]
+        listeners = [*self._listeners.values(), *self._fallbacks.values()]
         return [served.problem for served in listeners if served.problem is not None]
 
     @property
@@ -121,7 +121,7 @@ class DnsServer:
             totals["queries"] += number
             totals[f"queries_{qtype}"] += number
             totals[f"replies_{rcode}"] += number
-        totals["prebuilt"] = self._responder.prebuilt_hits
+        totals["prebuilt"] = self._responder.reply_cache_hits
         totals["ignored"] = self._responder.ignored.total()
         totals["refused_entries"] = self._record_store.refused.total()
         totals["upstream_latency_ms"] = int(self._upstream.latency_s * 1000)
@@ -145,8 +145,12 @@ class DnsServer:
     def _apply_addresses(self, nursery: trio.Nursery) -> None:
         """Reconcile the running listeners with the desired listen addresses."""
         self._changed = trio.Event()
-        self._listen_at(nursery, self._served, self._wanted, self._config.listen_port or self._config.port)
-        self._listen_at(nursery, self._fallbacks, () if self._is_rewritten else self._wanted, self._config.port)
+        self._listen_at(
+            nursery, self._listeners, self._desired_addresses, self._config.listen_port or self._config.port
+        )
+        self._listen_at(
+            nursery, self._fallbacks, () if self._is_rewritten else self._desired_addresses, self._config.port
+        )
 
     def _listen_at(
         self,
@@ -160,15 +164,15 @@ class DnsServer:
         for address in addresses:
             if address in listeners:
                 continue
-            served = ListenAddress(address, port, serve=partial(self._serve, nursery), on_problem=self._note_problem)
+            served = ListenAddress(address, port, serve=partial(self._serve, nursery), on_problem=self._report_problem)
             listeners[address] = served
             served.bind()
             nursery.start_soon(served.run)
 
-    async def _serve(self, forwards: trio.Nursery, sockets: Sockets) -> None:
+    async def _serve(self, forwards: trio.Nursery, sockets: ListenSockets) -> None:
         """Serve DNS on a UDP and a TCP socket. Tasks in the nursery `forwards` forward UDP queries upstream."""
 
-        def on_forward(forward: AskUpstream, data: bytes, send: SendReply) -> None:
+        def on_forward(forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
             self._forward_datagram(forwards, forward, data, send)
 
         udp = UdpListener(sockets.udp, self._responder, on_forward, self._drops)
@@ -179,33 +183,33 @@ class DnsServer:
                 nursery.start_soon(udp.run)
                 nursery.start_soon(tcp.run)
         finally:
-            udp.answer_waiting()
+            udp.answer_queued()
 
-    def _forward_datagram(self, nursery: trio.Nursery, forward: AskUpstream, data: bytes, send: SendReply) -> None:
-        known = self._upstream.cached(forward.query, forward.limit)
+    def _forward_datagram(self, nursery: trio.Nursery, forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
+        known = self._upstream.cached(forward.query, forward.max_bytes)
         if known is not None:
-            reply = forward.finished(known[0])
-            self._responder.keep_forwarded(forward, data, reply, until=known[1])
+            reply = forward.client_reply(known[0])
+            self._responder.cache_forwarded(forward, data, reply, expires_at=known[1])
             send(reply)
-        elif self._waiting >= MAX_FORWARDED:
+        elif self._pending_forwards >= MAX_FORWARDED:
             self._drops["forwarded"] += 1
-            send(forward.finished(servfail(forward.query)))
+            send(forward.client_reply(servfail(forward.query)))
         else:
-            self._waiting += 1
+            self._pending_forwards += 1
             nursery.start_soon(self._resolve_datagram, forward, send)
 
-    async def _resolve_datagram(self, forward: AskUpstream, send: SendReply) -> None:
+    async def _resolve_datagram(self, forward: ForwardedQuery, send: SendReply) -> None:
         try:
-            send(forward.finished(await self._upstream.resolve(forward.query, forward.limit)))
+            send(forward.client_reply(await self._upstream.resolve(forward.query, forward.max_bytes)))
         finally:
-            self._waiting -= 1
+            self._pending_forwards -= 1
 
-    async def _resolve(self, forward: AskUpstream) -> bytes:
-        known = self._upstream.cached(forward.query, forward.limit)
-        reply = known[0] if known is not None else await self._upstream.resolve(forward.query, forward.limit)
-        return forward.finished(reply)
+    async def _resolve(self, forward: ForwardedQuery) -> bytes:
+        known = self._upstream.cached(forward.query, forward.max_bytes)
+        reply = known[0] if known is not None else await self._upstream.resolve(forward.query, forward.max_bytes)
+        return forward.client_reply(reply)
 
-    def _note_problem(self, address: IPAddress, problem: str | None) -> None:
+    def _report_problem(self, address: IPAddress, problem: str | None) -> None:
         if problem is None:
             log.info("answering DNS queries again", extra=fields(address=address))
         else:

@@ -7,10 +7,10 @@ from typing import TypeAlias
 import trio
 
 from weave.dns.limits import MAX_TCP_CONNECTIONS, MAX_TCP_PIPELINED, TCP_IDLE_S, TCP_SEND_S
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.responder import ForwardedQuery, Responder
 from weave.system.resources import max_concurrent
 
-Resolve: TypeAlias = Callable[[AskUpstream], Awaitable[bytes]]
+Resolve: TypeAlias = Callable[[ForwardedQuery], Awaitable[bytes]]
 
 _LENGTH_BYTES = 2
 _READ_BYTES = 4096
@@ -57,7 +57,7 @@ class TcpListener:
         connection = _Connection(stream)
         async with trio.open_nursery() as nursery:
             while (message := await connection.receive()) is not None:
-                reply = self._responder.stream(message, source)
+                reply = self._responder.handle_stream(message, source)
                 if reply is None:
                     nursery.cancel_scope.cancel()
                 elif isinstance(reply, bytes):
@@ -66,7 +66,7 @@ class TcpListener:
                     await connection.in_flight.acquire()
                     nursery.start_soon(self._forward, reply, connection)
 
-    async def _forward(self, forward: AskUpstream, connection: "_Connection") -> None:
+    async def _forward(self, forward: ForwardedQuery, connection: "_Connection") -> None:
         try:
             await connection.send(await self._resolve(forward))
         finally:

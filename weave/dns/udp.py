@@ -15,11 +15,11 @@ from typing import TypeAlias
 
 import trio
 
-from weave.dns.bursts import Bursts, Source
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.datagram_batch import DatagramBatch, Source
+from weave.dns.responder import ForwardedQuery, Responder
 
 SendReply: TypeAlias = Callable[[bytes], None]
-OnForward: TypeAlias = Callable[[AskUpstream, bytes, SendReply], None]
+OnForward: TypeAlias = Callable[[ForwardedQuery, bytes, SendReply], None]
 """A non-blocking callback that forwards a query. Takes the upstream query, the client's query and a reply callback."""
 
 
@@ -28,7 +28,7 @@ class UdpListener:
 
     def __init__(self, sock: socket.socket, responder: Responder, on_forward: OnForward, drops: Counter[str]) -> None:
         self._sock = sock
-        self._bursts = Bursts(sock, responder.table)
+        self._batch = DatagramBatch(sock, responder.native_cache)
         self._responder = responder
         self._on_forward = on_forward
         self._drops = drops
@@ -39,14 +39,15 @@ class UdpListener:
             await trio.lowlevel.wait_readable(self._sock)
             self._drain()
 
-    def answer_waiting(self) -> None:
+    def answer_queued(self) -> None:
         """Answer the queued queries just before the socket is closed, so that their clients do not time out."""
         with suppress(OSError):
             self._drain()
 
     def _drain(self) -> None:
         """Answer the queued datagrams, up to a limit. Replies that cannot be sent at once are dropped and counted."""
-        bursts, respond = self._bursts, self._responder.datagram
+        bursts = self._batch
+        respond = self._responder.handle_datagram
         self._responder.refresh()
         for place, data, source in bursts.receive(trio.current_time()):
             reply = respond(data, source)

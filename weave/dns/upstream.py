@@ -37,9 +37,9 @@ from weave.dns.relay import (
     servfail,
     upstream_query,
 )
-from weave.dns.reply_cache import ReplyCache
 from weave.dns.resolv_conf import UpstreamServers, name_servers
 from weave.dns.rtypes import FORMERR, NOTIMP
+from weave.dns.upstream_cache import UpstreamCache
 from weave.logs import fields
 from weave.system.resources import is_exhaustion, max_concurrent
 from weave.system.text_files import read_file
@@ -52,14 +52,14 @@ ROUNDS = 2
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingQuery:
     """An upstream query in flight. Clients with an identical query wait for `done`."""
 
     done: trio.Event = field(default_factory=trio.Event)
     reply: UpstreamReply | None = None
 
 
-class Upstream:
+class Forwarder:
     """The forwarder to this host's upstream DNS servers. `run` must be running while `resolve` is used."""
 
     def __init__(self, resolv_conf: Path, rng: Random, *, port: int = 53) -> None:
@@ -70,8 +70,8 @@ class Upstream:
         self._rng = rng
         self._port = port
         self._servers = UpstreamServers()
-        self._cache = ReplyCache()
-        self._pending: dict[QuestionKey, _Pending] = {}
+        self._cache = UpstreamCache()
+        self._pending: dict[QuestionKey, _PendingQuery] = {}
         self._nursery: trio.Nursery | None = None
         self._signature: Signature | None = None
 
@@ -80,9 +80,9 @@ class Upstream:
         """Return the addresses of the servers, in the order of the resolv.conf."""
         return self._servers.servers
 
-    def avoid(self, listen_addresses: Collection[str]) -> None:
+    def exclude(self, listen_addresses: Collection[str]) -> None:
         """Exclude the local listen addresses from the upstream servers, to prevent forwarding loops."""
-        if self._servers.avoid(listen_addresses):
+        if self._servers.exclude(listen_addresses):
             self._cache.clear()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -95,7 +95,7 @@ class Upstream:
                 await sleep_about(RESOLV_CONF_INTERVAL_S)
                 await self._read_configuration()
 
-    def cached(self, query: Query, limit: int) -> tuple[bytes, float] | None:
+    def cached(self, query: Query, max_bytes: int) -> tuple[bytes, float] | None:
         """Return the cached reply to a query, and the time at which its TTLs next decrease; None on a cache miss."""
         now = trio.current_time()
         known = self._cache.get(upstream_query(query).key, now)
@@ -103,9 +103,9 @@ class Upstream:
             return None
         self.counts["upstream_cached"] += 1
         reply, age_s = known
-        return relay(query, reply, limit, int(age_s)), now + 1 - age_s % 1
+        return relay(query, reply, max_bytes, int(age_s)), now + 1 - age_s % 1
 
-    async def resolve(self, query: Query, limit: int) -> bytes:
+    async def resolve(self, query: Query, max_bytes: int) -> bytes:
         """Return the reply to a query; SERVFAIL if no server answers in time."""
         outgoing = upstream_query(query)
         pending = self._pending.get(outgoing.key)
@@ -114,12 +114,12 @@ class Upstream:
                 self.counts["upstream_overload"] += 1
                 return servfail(query)
             assert self._nursery is not None
-            pending = self._pending[outgoing.key] = _Pending()
+            pending = self._pending[outgoing.key] = _PendingQuery()
             self._nursery.start_soon(self._fetch, outgoing, pending)
         else:
             self.counts["upstream_coalesced"] += 1
         await pending.done.wait()
-        return servfail(query) if pending.reply is None else relay(query, pending.reply, limit)
+        return servfail(query) if pending.reply is None else relay(query, pending.reply, max_bytes)
 
     def _max_pending(self) -> int:
         """Return how many queries may be in flight. If no server answers, each attempt of a query keeps its socket."""
@@ -128,13 +128,13 @@ class Upstream:
 
     # --- one question -----------------------------------------------------------------------------------------
 
-    async def _fetch(self, outgoing: UpstreamQuery, pending: _Pending) -> None:
+    async def _fetch(self, outgoing: UpstreamQuery, pending: _PendingQuery) -> None:
         """Resolve one query upstream on behalf of all waiting clients."""
         started = trio.current_time()
         self.counts["upstream_asked"] += 1
         try:
             with trio.move_on_after(UPSTREAM_DEADLINE_S):
-                await self._race(outgoing, pending)
+                await self._query_staggered(outgoing, pending)
         finally:
             del self._pending[outgoing.key]
             pending.done.set()
@@ -145,12 +145,12 @@ class Upstream:
         self.latency_s += trio.current_time() - started
         self._cache.put(outgoing.key, pending.reply, trio.current_time())
 
-    async def _race(self, outgoing: UpstreamQuery, pending: _Pending) -> None:
+    async def _query_staggered(self, outgoing: UpstreamQuery, pending: _PendingQuery) -> None:
         """Send staggered queries to the upstream servers, up to two rounds, until a server gives a complete answer.
 
         `pending` keeps the first error or truncated reply, in case no server returns a better reply.
         """
-        order = self._servers.order(trio.current_time())
+        order = self._servers.query_order(trio.current_time())
         refusing: set[str] = set()
         async with trio.open_nursery() as nursery:
             for server in order * ROUNDS:
@@ -161,53 +161,53 @@ class Upstream:
                 with trio.move_on_after(SECOND_TRY_AFTER_S) as timeout:
                     await over.wait()
                 if timeout.cancelled_caught:
-                    self._servers.failed(server, trio.current_time())
+                    self._servers.mark_failed(server, trio.current_time())
 
     async def _attempt(
         self,
         server: str,
         outgoing: UpstreamQuery,
-        pending: _Pending,
-        refusing: set[str],
-        over: trio.Event,
-        race: trio.CancelScope,
+        pending: _PendingQuery,
+        refusing_servers: set[str],
+        attempt_done: trio.Event,
+        cancel_scope: trio.CancelScope,
     ) -> None:
         try:
-            reply = await self._ask(server, outgoing)
+            reply = await self._query_server(server, outgoing)
         except (OSError, BadReply) as exc:
             log.debug("upstream failed", extra=fields(server=server, error=exc))
             if is_exhaustion(exc):
                 self.counts["upstream_overload"] += 1
             else:
                 self.counts["upstream_errors"] += 1
-                self._servers.failed(server, trio.current_time())
+                self._servers.mark_failed(server, trio.current_time())
         else:
             if reply.is_final or pending.reply is None:
                 pending.reply = reply
             if reply.is_final:
-                self._servers.succeeded(server)
-                race.cancel()
-            refusing.add(server)
-        over.set()
+                self._servers.mark_succeeded(server)
+                cancel_scope.cancel()
+            refusing_servers.add(server)
+        attempt_done.set()
 
-    async def _ask(self, server: str, outgoing: UpstreamQuery) -> UpstreamReply:
+    async def _query_server(self, server: str, outgoing: UpstreamQuery) -> UpstreamReply:
         """Query one upstream DNS server, and return its reply.
 
         The query is sent over UDP. It is repeated without EDNS if the server rejects EDNS, and over TCP if the reply is
         truncated.
         """
-        reply = await self._ask_by_datagram(server, outgoing, with_edns=True)
+        reply = await self._query_udp(server, outgoing, with_edns=True)
         knows_edns = reply.rcode not in (FORMERR, NOTIMP)
         if not knows_edns:
-            reply = await self._ask_by_datagram(server, outgoing, with_edns=False)
+            reply = await self._query_udp(server, outgoing, with_edns=False)
         if not reply.is_truncated:
             return reply
         try:
-            return await self._ask_by_stream(server, outgoing, with_edns=knows_edns)
+            return await self._query_tcp(server, outgoing, with_edns=knows_edns)
         except (OSError, trio.BrokenResourceError):
             return reply  # a truncated reply is better than none, and is marked as such
 
-    async def _ask_by_datagram(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
+    async def _query_udp(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
         query_id = self._rng.getrandbits(16)
         family, address = _socket_address(server, self._port)
         with trio.socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -219,7 +219,7 @@ class Upstream:
                     return read_reply(data, outgoing)
                 self.counts["upstream_mismatched"] += 1
 
-    async def _ask_by_stream(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
+    async def _query_tcp(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
         query_id = self._rng.getrandbits(16)
         family, address = _socket_address(server, self._port)
         with trio.socket.socket(family, socket.SOCK_STREAM) as sock:
@@ -247,7 +247,7 @@ class Upstream:
                 return  # keep the servers, and retry at the next check
             text = ""
         self._signature = signature
-        if self._servers.use(name_servers(text)):
+        if self._servers.set_servers(name_servers(text)):
             self._cache.clear()
             log.info("upstream servers", extra=fields(file=self._path, servers=",".join(self.servers) or "none"))
 

@@ -12,32 +12,37 @@ if TYPE_CHECKING:
     from weave.net.containers.dns_redirect import redirect_dns
     from weave.net.containers.gateway import use_gateways
     from weave.net.containers.shaping import Limit
-    from weave.net.crypt.candidates import Claim, KernelAbility, features_of, read_features
+    from weave.net.crypt.candidates import KernelCapabilities, TunnelSupport, features_of, read_features
+    from weave.net.crypt.candidates import KernelCapabilities as KernelAbility
+    from weave.net.crypt.candidates import TunnelSupport as Claim
     from weave.net.crypt.capability import probe_kernel
     from weave.net.crypt.cleanup import wipe_links
     from weave.net.crypt.effects import SecureLink, TunnelQuality
     from weave.net.crypt.key_messages import Way
     from weave.net.crypt.keys import INNER_NETWORK, inner_address
-    from weave.net.crypt.peer import Counterpart
+    from weave.net.crypt.peer import RemotePeer
+    from weave.net.crypt.peer import RemotePeer as Counterpart
     from weave.net.crypt.service import CryptConfig, SecureLinks
     from weave.net.datapath import Datapath
     from weave.net.direct.lan import DirectPeer
     from weave.net.direct.service import DirectLinks
     from weave.net.model import (
+        AssignedAddresses,
         Attachment,
         AttachRequest,
         BridgeState,
+        ContainerLinkState,
         DatapathConfig,
         Endpoint,
         ForeignRoute,
-        Grant,
-        InsideState,
         Mac,
         NextHop,
         Remote,
         Route,
         in_order,
     )
+    from weave.net.model import AssignedAddresses as Grant
+    from weave.net.model import ContainerLinkState as InsideState
     from weave.net.mtu import SegmentMtu, read_claim
     from weave.net.sleeve.control.client import SleeveClient, SleeveConfig, end_sleeve
     from weave.net.sleeve.control.messages import Keys
@@ -45,8 +50,9 @@ if TYPE_CHECKING:
     from weave.net.sleeve.model import PeerConfig, PeerStatus
     from weave.net.sleeve.protocol.keys import sleeve_psk
     from weave.net.sleeve.protocol.wire import Key
-    from weave.net.vxlan_proof.proof import VxlanWay
-    from weave.net.vxlan_proof.prover import VxlanProver
+    from weave.net.vxlan_probe.core import VxlanWay
+    from weave.net.vxlan_probe.prober import VxlanProber
+    from weave.net.vxlan_probe.prober import VxlanProber as VxlanProver
 
 _MODULES = {
     "Datapath": "datapath",
@@ -56,10 +62,10 @@ _MODULES = {
     "end_sleeve": "sleeve.control.client",
     "sleeve_psk": "sleeve.protocol.keys",
     "Keys": "sleeve.control.messages",
-    "Claim": "crypt.candidates",
+    "TunnelSupport": "crypt.candidates",
     "features_of": "crypt.candidates",
     "read_features": "crypt.candidates",
-    "KernelAbility": "crypt.candidates",
+    "KernelCapabilities": "crypt.candidates",
     "probe_kernel": "crypt.capability",
     "SecureLink": "crypt.effects",
     "TunnelQuality": "crypt.effects",
@@ -71,7 +77,7 @@ _MODULES = {
     "INNER_NETWORK": "crypt.keys",
     "inner_address": "crypt.keys",
     "Way": "crypt.key_messages",
-    "Counterpart": "crypt.peer",
+    "RemotePeer": "crypt.peer",
     "CryptConfig": "crypt.service",
     "SecureLinks": "crypt.service",
     "wipe_links": "crypt.cleanup",
@@ -79,8 +85,8 @@ _MODULES = {
     "PeerStatus": "sleeve.model",
     "has_tap": "sleeve.io.tap",
     "Key": "sleeve.protocol.wire",
-    "VxlanWay": "vxlan_proof.proof",
-    "VxlanProver": "vxlan_proof.prover",
+    "VxlanWay": "vxlan_probe.core",
+    "VxlanProber": "vxlan_probe.prober",
     "redirect_dns": "containers.dns_redirect",
     "use_gateways": "containers.gateway",
     "DirectPeer": "direct.lan",
@@ -88,10 +94,12 @@ _MODULES = {
 }
 __all__ = [
     "INNER_NETWORK",
+    "AssignedAddresses",
     "AttachRequest",
     "Attachment",
     "BridgeState",
     "Claim",
+    "ContainerLinkState",
     "Counterpart",
     "CryptConfig",
     "Datapath",
@@ -103,6 +111,7 @@ __all__ = [
     "Grant",
     "InsideState",
     "KernelAbility",
+    "KernelCapabilities",
     "Key",
     "Keys",
     "Limit",
@@ -113,6 +122,7 @@ __all__ = [
     "PeerStatus",
     "Receivers",
     "Remote",
+    "RemotePeer",
     "Route",
     "SecureLink",
     "SecureLinks",
@@ -120,6 +130,8 @@ __all__ = [
     "SleeveClient",
     "SleeveConfig",
     "TunnelQuality",
+    "TunnelSupport",
+    "VxlanProber",
     "VxlanProver",
     "VxlanWay",
     "Way",
@@ -138,11 +150,20 @@ __all__ = [
     "use_gateways",
     "wipe_links",
 ]
-_RENAMED = {"WayState": "NextHop"}
+_RENAMED = {
+    "Claim": "TunnelSupport",
+    "Counterpart": "RemotePeer",
+    "Grant": "AssignedAddresses",
+    "InsideState": "ContainerLinkState",
+    "KernelAbility": "KernelCapabilities",
+    "VxlanProver": "VxlanProber",
+    "WayState": "NextHop",
+}
 """Backward-compatible aliases, each mapped to its current name."""
 
 
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"weave.net.{_MODULES.get(name, 'model')}"), _RENAMED.get(name, name))
+    name = _RENAMED.get(name, name)
+    return getattr(import_module(f"weave.net.{_MODULES.get(name, 'model')}"), name)

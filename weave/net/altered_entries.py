@@ -8,10 +8,10 @@ program has changed the entry.
 from typing import Protocol
 
 from weave.net.model import Mac, Packed
-from weave.netlink.codec import KernelReply, read_fixed
+from weave.netlink.codec import KernelReply, read_header
 from weave.netlink.constants import AF_BRIDGE, NTF_EXT_LEARNED, NUD_FAILED, NUD_NOARP, NUD_PERMANENT, RTM_DELNEIGH
 from weave.netlink.messages import NEIGHBOUR, PROTOCOL
-from weave.netlink.replies import Entry, read_entry
+from weave.netlink.replies import RawNeighbour, read_raw_neighbour
 
 MAX_ENTRIES = 1024
 """Maximum number of drifted entries to record. One entry is enough to cause a full resync."""
@@ -19,53 +19,54 @@ _GROUP_BIT = 1
 """Marks a multicast address, in the first byte of a MAC."""
 
 
-class Entries(Protocol):
+class ExpectedEntries(Protocol):
     """The FDB and neighbour entries that the router has programmed."""
 
     def neighbour(self, address: Packed) -> Mac | None:
         """Return the expected MAC in the neighbour entry for an IP address."""
 
-    def has_forward(self, mac: Mac, vtep: Packed | None) -> bool:
+    def has_fdb_entry(self, mac: Mac, vtep: Packed | None) -> bool:
         """Return whether the kernel should have an FDB entry for this MAC and VTEP."""
 
 
-class AlteredEntries:
+class EntryDrift:
     """Tracks drift: the FDB and neighbour entries that another program changed after the router wrote them."""
 
-    def __init__(self, entries: Entries) -> None:
+    def __init__(self, entries: ExpectedEntries) -> None:
         self._entries = entries
-        self._found: set[tuple[int, bytes, bytes]] = set()
+        self._drifted: set[tuple[int, bytes, bytes]] = set()
 
     def __bool__(self) -> bool:
         """Return whether an FDB or neighbour entry has drifted. First pass all pending notifications to `process`."""
-        return bool(self._found)
+        return bool(self._drifted)
 
     def clear(self) -> None:
         """Clear the recorded drift, because the caller is about to resync all FDB and neighbour entries."""
-        self._found = set()
+        self._drifted = set()
 
     def process(self, notification: KernelReply, bridge: int, ports: frozenset[int]) -> None:
         """Record whether an FDB or neighbour notification shows drift. `ports` are the tunnel devices' ifindexes."""
-        family, device, *_ = read_fixed(NEIGHBOUR, notification.body)
+        family, device, *_ = read_header(NEIGHBOUR, notification.body)
         if family != AF_BRIDGE and device != bridge:
             return
-        entry, is_deleted = read_entry(notification.body), notification.kind == RTM_DELNEIGH
+        entry = read_raw_neighbour(notification.body)
+        is_deleted = notification.kind == RTM_DELNEIGH
         if family != AF_BRIDGE:
             key = 0, entry.destination or b"", b""
-            is_altered = self._is_neighbour_altered(entry, is_deleted=is_deleted)
+            is_altered = self._has_neighbour_drift(entry, is_deleted=is_deleted)
         elif entry.in_bridge or entry.device in ports:
             # a multicast MAC, and that of zeros, has an entry for each underlay address
             vtep = b"" if entry.mac[:1] and not entry.mac[0] & _GROUP_BIT and any(entry.mac) else entry.destination
             key = -1 if entry.in_bridge else entry.device, entry.mac, vtep or b""
-            is_altered = self._is_forward_altered(entry, is_deleted=is_deleted, is_tunnel=entry.device in ports)
+            is_altered = self._has_fdb_drift(entry, is_deleted=is_deleted, is_tunnel=entry.device in ports)
         else:
             return
         if not is_altered:
-            self._found.discard(key)
-        elif len(self._found) < MAX_ENTRIES:
-            self._found.add(key)
+            self._drifted.discard(key)
+        elif len(self._drifted) < MAX_ENTRIES:
+            self._drifted.add(key)
 
-    def _is_neighbour_altered(self, entry: Entry, *, is_deleted: bool) -> bool:
+    def _has_neighbour_drift(self, entry: RawNeighbour, *, is_deleted: bool) -> bool:
         if entry.destination is None:
             return False
         expected = self._entries.neighbour(Packed(entry.destination))
@@ -73,14 +74,15 @@ class AlteredEntries:
             return expected is not None and entry.protocol == PROTOCOL
         return (Mac(entry.mac) if entry.protocol == PROTOCOL else None) != expected
 
-    def _is_forward_altered(self, entry: Entry, *, is_deleted: bool, is_tunnel: bool) -> bool:
+    def _has_fdb_drift(self, entry: RawNeighbour, *, is_deleted: bool, is_tunnel: bool) -> bool:
         if not entry.mac:
             return False
-        mac, vtep = Mac(entry.mac), None if entry.destination is None else Packed(entry.destination)
+        mac = Mac(entry.mac)
+        vtep = None if entry.destination is None else Packed(entry.destination)
         # Entries that the bridge learned age out; the router's entries are permanent or externally learned.
         is_written = bool(entry.state & (NUD_PERMANENT | NUD_NOARP) or entry.flags & NTF_EXT_LEARNED)
         if is_deleted:
-            return is_tunnel and is_written and self._entries.has_forward(mac, vtep)
+            return is_tunnel and is_written and self._entries.has_fdb_entry(mac, vtep)
         if is_tunnel and (vtep is not None or entry.flags & NTF_EXT_LEARNED):
-            return not self._entries.has_forward(mac, vtep)
-        return entry.in_bridge and self._entries.has_forward(mac, None)  # the bridge learned it at another port
+            return not self._entries.has_fdb_entry(mac, vtep)
+        return entry.in_bridge and self._entries.has_fdb_entry(mac, None)  # the bridge learned it at another port

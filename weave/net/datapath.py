@@ -37,19 +37,19 @@ from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.model import (
     DIRECT_DEVICE,
+    AssignedAddresses,
     Attachment,
     AttachRequest,
     BridgeState,
+    ContainerLinkState,
     DatapathConfig,
     Endpoint,
     ForeignRoute,
-    Grant,
-    InsideState,
     NextHop,
     Remote,
 )
 from weave.net.overlay import Overlay
-from weave.net.plan import Local
+from weave.net.plan import LocalEntries
 from weave.net.repairs import Repairs
 from weave.netlink.connection import Netlink
 from weave.nft import runner as nft
@@ -75,7 +75,7 @@ class Datapath:
         carries: int,
         mtu: int,
         where: int | None,
-        grants: Mapping[tuple[str, str], Grant],
+        grants: Mapping[tuple[str, str], AssignedAddresses],
     ) -> None:
         self.carries = carries
         """The largest overlay MTU that this host supports: configured, or derived from the underlay MTU."""
@@ -116,7 +116,7 @@ class Datapath:
         config: DatapathConfig,
         *,
         netns: int | None = None,
-        grants: Mapping[tuple[str, str], Grant] = MappingProxyType({}),
+        grants: Mapping[tuple[str, str], AssignedAddresses] = MappingProxyType({}),
     ) -> AsyncIterator["Datapath"]:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones.
 
@@ -130,7 +130,7 @@ class Datapath:
         with run_in_netns(netns, Netlink) as netlink:
             carries = mtu = max(config.mtu or inspection.segment_mtu(netlink, config), config.least_mtu)
             if not config.mtu:
-                bridge = devices.find(netlink, config.bridge)
+                bridge = devices.find_device(netlink, config.bridge)
                 mtu = carries if bridge is None else min(carries, max(bridge.mtu, config.least_mtu))
             datapath = cls(config, netlink, nftables_in(netns), carries, mtu, netns, grants)
             with (
@@ -148,11 +148,11 @@ class Datapath:
         self._exposure.adopt()
         self._veth_pairs.reconcile(self._overlay.bridge)
         self._overlay.remove_stale_bridges()
-        found = self._veth_pairs.scan(adopting=True)
-        await self._guard.start(map(port_of, found))
-        self._veth_pairs.admit_together(found)
+        attachments = self._veth_pairs.scan(adopting=True)
+        await self._guard.start(map(port_of, attachments))
+        self._veth_pairs.allow_shared_sources(attachments)
         await self._update_local()
-        log.info("datapath open", extra=fields(bridge=self._config.bridge, mtu=self.mtu, containers=len(found)))
+        log.info("datapath open", extra=fields(bridge=self._config.bridge, mtu=self.mtu, containers=len(attachments)))
 
     @property
     def mtu(self) -> int:
@@ -241,7 +241,7 @@ class Datapath:
 
     def members(self) -> Membership:
         """Return the multicast groups with members on this host."""
-        return self._overlay.members()
+        return self._overlay.multicast_membership()
 
     async def query_members(self) -> None:
         """Send IGMP and MLD general queries to the containers of all hosts, as the multicast querier.
@@ -249,7 +249,7 @@ class Datapath:
         A bridge that receives no query for 255 s becomes a querier, and then also queries whenever a port is added or
         removed.
         """
-        await self._overlay.query_members()
+        await self._overlay.send_multicast_queries()
 
     async def members_changed(self) -> None:
         """Wait until the local multicast memberships may have changed."""
@@ -279,8 +279,8 @@ class Datapath:
         """
         now = trio.current_time()
         if self._underlay is None or self._underlay[0] < now or self._underlay[1] != confirmed:
-            found = inspection.underlay_addresses(self._netlink, self._config, confirmed)
-            self._underlay = now + limits.UNDERLAY_CACHE_S, confirmed, found
+            addresses = inspection.underlay_addresses(self._netlink, self._config, confirmed)
+            self._underlay = now + limits.UNDERLAY_CACHE_S, confirmed, addresses
         return self._underlay[2]
 
     def host_addresses(self) -> Mapping[IPAddress, str]:
@@ -360,11 +360,11 @@ class Datapath:
 
     async def attachments(self) -> list[Attachment]:
         """Return the attachments whose veth pairs exist, sorted by container and interface."""
-        found = self._veth_pairs.scan()
+        attachments = self._veth_pairs.scan()
         await trio.lowlevel.checkpoint()
-        return found
+        return attachments
 
-    async def inspect(self, container: str, interface: str, netns: Path) -> InsideState | None:
+    async def inspect(self, container: str, interface: str, netns: Path) -> ContainerLinkState | None:
         """Read the state of a container's interface from the kernel; return None if it does not exist."""
         return await self._veth_pairs.inspect(container, interface, netns, self._overlay.bridge)
 
@@ -446,8 +446,10 @@ class Datapath:
         By default, the source IPs of external clients are masqueraded, because containers on other hosts have no return
         route to those clients.
         """
-        local = frozenset(item.ip for found in self._veth_pairs.known() for item in found.addresses)
-        await self._overlay.keep_sources(local if wanted else None)
+        local = frozenset(
+            address.ip for attachment in self._veth_pairs.registered_attachments() for address in attachment.addresses
+        )
+        await self._overlay.preserve_client_ips(local if wanted else None)
 
     async def wipe(self) -> None:
         """Remove all of weave's state from the kernel. The datapath cannot be used afterwards."""
@@ -466,7 +468,7 @@ class Datapath:
     async def remove_direct_links(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the direct links of the previous router process, if it had any."""
         task_status.started()
-        if devices.find(self._netlink, DIRECT_DEVICE) is not None:
+        if devices.find_device(self._netlink, DIRECT_DEVICE) is not None:
             from weave.net.direct.service import remove_stale
 
             await remove_stale()
@@ -486,7 +488,7 @@ class Datapath:
 
     def bridge_state(self) -> BridgeState:
         """Read the state of the bridge from the kernel."""
-        link = inspection.link_at(self._netlink, self._overlay.bridge)
+        link = inspection.link_by_index(self._netlink, self._overlay.bridge)
         return BridgeState(
             link.name,
             link.mac,
@@ -506,22 +508,27 @@ class Datapath:
             "forwarding_resyncs_total": self._overlay.resyncs,
             "device_steps_total": self._overlay.device_steps,
             "firewall_changes_total": self._overlay.firewall.table.changes,
-            "guard_dropped_total": self._nftables.counted(GUARD),
-            "source_guard_dropped_total": self._nftables.counted(PORTS),
+            "guard_dropped_total": self._nftables.packet_count(GUARD),
+            "source_guard_dropped_total": self._nftables.packet_count(PORTS),
             "remote_endpoints": len(actual.tunnels),
             "remote_hosts": len(actual.floods),
-            "pruned_groups": len({mac for mac, _ in actual.copies}),
+            "pruned_groups": len({mac for mac, _ in actual.multicast_entries}),
             "neighbours": len(actual.neighbours),
         }
 
     # Backward-compatible aliases
-    damage, tend, way_to, ask_for_members = wait_for_drift, run, next_hop, query_members
-    conceal, decide, end_direct_links = unexpose, plan_interface, remove_direct_links
+    damage = wait_for_drift
+    tend = run
+    way_to = next_hop
+    ask_for_members = query_members
+    conceal = unexpose
+    decide = plan_interface
+    end_direct_links = remove_direct_links
 
     async def _update_local(self) -> None:
         registry = self._veth_pairs.registry
         await self._overlay.set_local(
-            Local(registry.macs, registry.neighbours, self._exposure.own), registry.take_changes
+            LocalEntries(registry.macs, registry.neighbours, self._exposure.packed_addresses), registry.take_changes
         )
 
     async def _try_to_update_local(self) -> None:

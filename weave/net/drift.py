@@ -17,7 +17,7 @@ import trio
 from weave.clock import sleep_about
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.net.altered_entries import AlteredEntries, Entries
+from weave.net.altered_entries import EntryDrift, ExpectedEntries
 from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.limits import DRIFT_DEBOUNCE_S, LEGACY_INTERVAL_S, NOTIFICATION_BATCH, NOTIFICATION_DELAY_S
@@ -55,7 +55,7 @@ class DriftMonitor:
         self,
         nftables: Nftables,
         overlay: Callable[[], OverlayDevices],
-        entries: Entries,
+        entries: ExpectedEntries,
         host_firewall: HostFirewall,
         is_port: Callable[[int], bool],
         is_broken: Callable[[int], bool],
@@ -69,11 +69,11 @@ class DriftMonitor:
         self._host_firewall = host_firewall
         self._is_port = is_port
         self._is_broken = is_broken
-        self._suspects: set[int] = set()
+        self._suspect_ports: set[int] = set()
         """Devices that went down or left a bridge."""
         self._ports_changed = trio.Event()
-        self._altered = AlteredEntries(entries)
-        self._has_lost = False
+        self._entry_drift = EntryDrift(entries)
+        self._has_lost_notifications = False
         """The rtnetlink socket has overflowed."""
         self._nftables = nftables
         self._has_ruleset_changed = False
@@ -92,7 +92,8 @@ class DriftMonitor:
     def take_ruleset_change(self) -> bool:
         """Return whether another program has changed nftables since the last call."""
         self._nftables.poll()
-        has_changed, self._has_ruleset_changed = self._has_ruleset_changed, False
+        has_changed = self._has_ruleset_changed
+        self._has_ruleset_changed = False
         return has_changed
 
     async def ports_changed(self) -> None:
@@ -109,9 +110,9 @@ class DriftMonitor:
 
     def take_entry_drift(self) -> bool:
         """Return whether forwarding or neighbour entries may have been altered since the last call."""
-        is_altered = self._has_lost or bool(self._altered)
-        self._has_lost = False
-        self._altered.clear()
+        is_altered = self._has_lost_notifications or bool(self._entry_drift)
+        self._has_lost_notifications = False
+        self._entry_drift.clear()
         return is_altered
 
     async def wait(self) -> None:
@@ -124,7 +125,7 @@ class DriftMonitor:
         self._nftables.poll()
         self._firewall_drift = trio.Event()
         with suppress(BlockingIOError):
-            while not self._has_lost:
+            while not self._has_lost_notifications:
                 self._receive_link_drift()
                 await trio.lowlevel.checkpoint()
         drain(self._route)
@@ -139,7 +140,7 @@ class DriftMonitor:
                     if any(self._receive_link_drift() for _ in range(NOTIFICATION_BATCH)):
                         return
                     await trio.lowlevel.checkpoint()
-            if self._altered or self._has_broken_port():
+            if self._entry_drift or self._has_broken_port():
                 return
 
     async def _legacy_iptables_change(self) -> None:
@@ -150,17 +151,18 @@ class DriftMonitor:
                 return
 
     def _has_broken_port(self) -> bool:
-        suspects, self._suspects = sorted(self._suspects), set()
+        suspects = sorted(self._suspect_ports)
+        self._suspect_ports = set()
         return any(self._is_broken(index) for index in suspects)
 
     def _is_link_drift(self, notification: KernelReply) -> bool:
         overlay = self._overlay()
         if notification.kind in (RTM_NEWNEIGH, RTM_DELNEIGH):
-            self._altered.process(notification, overlay.bridge, overlay.ports)
+            self._entry_drift.process(notification, overlay.bridge, overlay.ports)
             return False
         suspect = suspected_port(notification)
         if suspect is not None:
-            self._suspects.add(suspect)
+            self._suspect_ports.add(suspect)
         removed = removed_device(notification)
         if removed is not None and self._is_port(removed):
             self.note_ports_changed()
@@ -168,8 +170,8 @@ class DriftMonitor:
 
     def _ruleset_changed(self, notifications: Sequence[KernelReply] | None) -> None:
         self._has_ruleset_changed = True
-        is_relevant = partial(is_firewall_drift, deciding=self._host_firewall.chains)
-        if notifications is None or any(_classified(is_relevant, notification) for notification in notifications):
+        is_relevant = partial(is_firewall_drift, deciding_chains=self._host_firewall.chains)
+        if notifications is None or any(_needs_resync(is_relevant, notification) for notification in notifications):
             self._firewall_drift.set()
 
     def _receive_link_drift(self) -> bool:
@@ -180,10 +182,10 @@ class DriftMonitor:
             raise
         except OSError as exc:
             if exc.errno == errno.ENOBUFS:
-                self._has_lost = True
+                self._has_lost_notifications = True
                 return True
             raise NetlinkFailure("receive notifications from the kernel", exc.errno or 0) from exc
-        return any(_classified(self._is_link_drift, notification) for notification in notifications)
+        return any(_needs_resync(self._is_link_drift, notification) for notification in notifications)
 
 
 async def _cancel_after(wait: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
@@ -191,7 +193,7 @@ async def _cancel_after(wait: Callable[[], Awaitable[None]], scope: trio.CancelS
     scope.cancel()
 
 
-def _classified(classify: Callable[[KernelReply], bool], notification: KernelReply) -> bool:
+def _needs_resync(classify: Callable[[KernelReply], bool], notification: KernelReply) -> bool:
     """Return whether a kernel notification requires a resync, as decided by `classify`.
 
     A notification that cannot be decoded, for example from a newer kernel, always requires a resync.

@@ -180,11 +180,11 @@ class Attachment:
 
 def in_order(addresses: Iterable[IPInterface]) -> tuple[IPInterface, ...]:
     """Deduplicate addresses, and sort them in ascending order, IPv4 before IPv6."""
-    return tuple(sorted(set(addresses), key=lambda item: (item.version, int(item))))
+    return tuple(sorted(set(addresses), key=lambda address: (address.version, int(address))))
 
 
 @dataclass(frozen=True, slots=True)
-class Grant:
+class AssignedAddresses:
     """The MAC and addresses that weave assigned to an interface. The container may have changed them."""
 
     mac: str
@@ -192,7 +192,7 @@ class Grant:
 
 
 @dataclass(frozen=True, slots=True)
-class InsideState:
+class ContainerLinkState:
     """The actual state of a container's interface, and of the host end of its veth pair."""
 
     mac: str
@@ -230,7 +230,7 @@ class BridgeState:
 
 
 @dataclass(frozen=True, slots=True)
-class Forwarding:
+class ForwardingEntries:
     """The forwarding and neighbour entries for other hosts, desired or actual."""
 
     floods: frozenset[Packed]
@@ -239,5 +239,5 @@ class Forwarding:
     """The underlay address for each MAC, or `SLEEVE`. Its IP version determines the VXLAN device."""
     neighbours: Mapping[Packed, Mac]
     """The MAC for each overlay address, with which the bridge answers ARP and ND."""
-    copies: frozenset[tuple[Mac, Packed]] = frozenset()
+    multicast_entries: frozenset[tuple[Mac, Packed]] = frozenset()
     """Pairs of a multicast group MAC and a receiving underlay address. Unlisted groups are flooded."""

@@ -25,21 +25,23 @@ class SegmentMtu:
         self.weakest: PeerName | None = None
         """The peer that supports the lowest MTU, if that MTU is lower than this host's."""
         self._floor = min(floor, own)
-        self._claims: dict[PeerName, int] = {}
+        self._peer_mtus: dict[PeerName, int] = {}
         self._raise_at = inf
 
     def update(self, claims: Mapping[PeerName, int], now: float) -> int:
         """Record the MTU that each reachable peer supports (`claims`); return the overlay MTU to use now."""
-        self._claims = dict(claims)
+        self._peer_mtus = dict(claims)
         below = sorted((claim, peer) for peer, claim in claims.items() if claim < self.own)
         self.weakest = below[0][1] if below else None
         least = max(self._floor, below[0][0]) if below else self.own
         if least <= self.value:
-            self.value, self._raise_at = least, inf
+            self.value = least
+            self._raise_at = inf
         elif self._raise_at == inf:
             self._raise_at = now + limits.MTU_RAISE_S
         elif self._raise_at <= now:
-            self.value, self._raise_at = least, inf
+            self.value = least
+            self._raise_at = inf
         return self.value
 
     def deadline(self) -> float:
@@ -57,12 +59,15 @@ class SegmentMtu:
             )
         if self.weakest is None:
             return f"the bridge already had this MTU; this host supports {self.own}"
-        name, supported = names.get(self.weakest) or self.weakest, self._claims[self.weakest]
+        name = names.get(self.weakest) or self.weakest
+        supported = self._peer_mtus[self.weakest]
         if supported < self.value:
             return f"{name} supports only {supported}, which is too low: large packets do not reach it"
         return f"{name} supports no larger MTU; this host supports {self.own}"
 
-    hear, words = update, explain  # backward-compatible aliases
+    # Backward-compatible aliases.
+    hear = update
+    words = explain
 
 
 def read_claim(value: object) -> int | None:
@@ -72,10 +77,12 @@ def read_claim(value: object) -> int | None:
     return value if limits.MIN_MTU <= value <= limits.MAX_MTU else None
 
 
-def adjusted(has: int, before: int, after: int) -> int | None:
+def adjusted_mtu(current_mtu: int, old_overlay_mtu: int, new_overlay_mtu: int) -> int | None:
     """Return a container interface's new MTU after an overlay MTU change; None if the interface keeps its MTU.
 
-    `has` is the interface's current MTU. The interface gets the new overlay MTU (`after`) if `has` exceeds that MTU, or
-    if `has` equals the old overlay MTU (`before`).
+    `current_mtu` is the interface's current MTU. The interface gets the new overlay MTU (`new_overlay_mtu`) if
+    `current_mtu` exceeds that MTU, or if `current_mtu` equals the old overlay MTU (`old_overlay_mtu`).
     """
-    return after if has > after or has == before != after else None
+    return (
+        new_overlay_mtu if current_mtu > new_overlay_mtu or current_mtu == old_overlay_mtu != new_overlay_mtu else None
+    )

@@ -11,7 +11,8 @@ from weave.net.limits import MAX_CONTAINER_CHARACTERS, MAX_INTERFACE_CHARACTERS
 HOST_PREFIX = "vethwe"
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 _LONG_ID = re.compile(r"[0-9a-f]{64}")
-_LOCAL, _MULTICAST = 0x02, 0x01
+_LOCAL = 0x02
+_MULTICAST = 0x01
 
 
 def host_interface(container: str, interface: str) -> str:

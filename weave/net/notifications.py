@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from weave.net.bridge.groups import is_pruned, mac_of
 from weave.net.host_firewall.nftables import WEAVE_TABLES
 from weave.net.host_firewall.rules import WEAVE_CHAINS, Hook
-from weave.netlink.codec import ALIGNMENT, KernelReply, read_attributes, read_fixed, read_u32
+from weave.netlink.codec import ALIGNMENT, KernelReply, read_attributes, read_header, read_u32
 from weave.netlink.constants import (
     AF_BRIDGE,
     AF_INET,
@@ -35,7 +35,10 @@ from weave.netlink.nftables import (
 from weave.netlink.replies import read_groups, read_link
 from weave.nft.hooks import GUARD, NAT, PORTS
 
-RTM_NEWNETCONF, NETCONFA_IFINDEX, NETCONFA_FORWARDING, NETCONFA_IFINDEX_ALL = 80, 1, 2, 0xFFFFFFFF
+RTM_NEWNETCONF = 80
+NETCONFA_IFINDEX = 1
+NETCONFA_FORWARDING = 2
+NETCONFA_IFINDEX_ALL = 0xFFFFFFFF
 """Source: linux/netconf.h."""
 RTNLGRP_IPV4_NETCONF = 24
 NEW_DEVICE = 0xFFFFFFFF
@@ -69,7 +72,7 @@ def is_link_drift(notification: KernelReply, overlay: OverlayDevices) -> bool:
     if notification.kind in (RTM_NEWLINK, RTM_DELLINK):
         return _is_device_drift(notification, overlay)
     if notification.kind in (RTM_NEWADDR, RTM_DELADDR):
-        *_, scope, device = read_fixed(ADDRESS, notification.body)
+        *_, scope, device = read_header(ADDRESS, notification.body)
         if device in overlay.devices:
             return notification.kind == RTM_DELADDR and device == overlay.bridge
         return scope not in (RT_SCOPE_LINK, RT_SCOPE_HOST)  # other hosts may need a new underlay address
@@ -80,10 +83,10 @@ def is_forwarding_off(notification: KernelReply) -> bool:
     """Return whether another program disabled IPv4 forwarding, as `sysctl --system` may do."""
     if notification.kind != RTM_NEWNETCONF or notification.body[:1] != bytes([AF_INET]):
         return False
-    found = read_attributes(notification.body, ALIGNMENT)
+    attributes = read_attributes(notification.body, ALIGNMENT)
     return (
-        read_u32(found.get(NETCONFA_IFINDEX)) == NETCONFA_IFINDEX_ALL
-        and read_u32(found.get(NETCONFA_FORWARDING), 1) == 0
+        read_u32(attributes.get(NETCONFA_IFINDEX)) == NETCONFA_IFINDEX_ALL
+        and read_u32(attributes.get(NETCONFA_FORWARDING), 1) == 0
     )
 
 
@@ -91,7 +94,7 @@ def removed_device(notification: KernelReply) -> int | None:
     """Return the index of the device that was removed; None if the notification is about something else."""
     if notification.kind != RTM_DELLINK:
         return None
-    family, _, index, *_ = read_fixed(LINK, notification.body)
+    family, _, index, *_ = read_header(LINK, notification.body)
     return None if family == AF_BRIDGE else int(index)
 
 
@@ -102,7 +105,7 @@ def suspected_port(notification: KernelReply) -> int | None:
     """
     if notification.kind not in (RTM_NEWLINK, RTM_DELLINK):
         return None
-    family, _, index, flags, changed = read_fixed(LINK, notification.body)
+    family, _, index, flags, changed = read_header(LINK, notification.body)
     is_off_bridge = notification.kind == RTM_DELLINK and family == AF_BRIDGE
     is_set_down = notification.kind == RTM_NEWLINK and changed != NEW_DEVICE and changed & IFF_UP and not flags & IFF_UP
     return int(index) if is_off_bridge or is_set_down else None
@@ -113,12 +116,12 @@ def is_membership_change(notification: KernelReply) -> bool:
 
     That is the case if it names a multicast router port, or a group that is sent only to hosts with members.
     """
-    found = read_groups(notification.body)
-    return bool(found.routers) or any(is_pruned(mac_of(group)) for _, group in found.members)
+    groups = read_groups(notification.body)
+    return bool(groups.routers) or any(is_pruned(mac_of(group)) for _, group in groups.members)
 
 
 def _is_device_drift(notification: KernelReply, overlay: OverlayDevices) -> bool:
-    if read_fixed(LINK, notification.body)[2] not in overlay.devices:
+    if read_header(LINK, notification.body)[2] not in overlay.devices:
         return False  # the device of a container; there can be hundreds of such notifications, so they are not decoded
     link = read_link(notification.body)
     is_detached = link.index in overlay.ports and link.master != overlay.bridge
@@ -126,14 +129,15 @@ def _is_device_drift(notification: KernelReply, overlay: OverlayDevices) -> bool
     return notification.kind == RTM_DELLINK or not link.is_up or is_detached or resized
 
 
-def is_firewall_drift(notification: KernelReply, deciding: Collection[str] = ()) -> bool:
+def is_firewall_drift(notification: KernelReply, deciding_chains: Collection[str] = ()) -> bool:
     """Return whether another program's nftables change affects the datapath's tables, or may drop weave's traffic.
 
     Packets may be dropped when an input or forward chain is created or gets another policy. They may also be dropped
     when a rule changes in weave's chains of the host's firewall, in a built-in chain of iptables, or in one of the
-    `deciding` chains, which all packets pass.
+    `deciding_chains` chains, which all packets pass.
     """
-    table, kind = changed_table(notification), notification.kind & 0xFF
+    table = changed_table(notification)
+    kind = notification.kind & 0xFF
     if not table or table.startswith(WEAVE_TABLES):
         return table in _DATAPATH_TABLES
     if kind not in (NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_DELRULE):
@@ -141,4 +145,4 @@ def is_firewall_drift(notification: KernelReply, deciding: Collection[str] = ())
     chain, hook = changed_chain(notification)
     if kind == NFT_MSG_NEWCHAIN:
         return hook in (NF_INET_LOCAL_IN, NF_INET_FORWARD)
-    return chain in deciding or chain in WEAVE_CHAINS or chain.upper() in _CHAINS_OF_HOOKS
+    return chain in deciding_chains or chain in WEAVE_CHAINS or chain.upper() in _CHAINS_OF_HOOKS

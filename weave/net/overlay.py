@@ -19,17 +19,27 @@ from weave.net import limits, naming
 from weave.net.bridge import devices, stale_devices
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
 from weave.net.bridge.forwarding import ADDRESS_BYTES, ForwardingTable
-from weave.net.bridge.groups import Membership, Receivers, copies, is_pruned, mac_of
+from weave.net.bridge.groups import Membership, Receivers, is_pruned, mac_of, multicast_entries
 from weave.net.bridge.queries import queries
-from weave.net.containers.frames import announcement
-from weave.net.containers.gratuitous import announce
+from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.gratuitous import send_gratuitous
 from weave.net.firewall.tables import Firewall
 from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import run_in_netns, run_there_async
+from weave.net.host.namespace import run_in_netns, run_in_netns_async
 from weave.net.limits import MAX_ANNOUNCED_GROUPS, MEMBERSHIP_DEBOUNCE_S
-from weave.net.model import SLEEVE, SLEEVE_VERSION, DatapathConfig, Endpoint, Forwarding, Mac, NextHop, Packed, Remote
+from weave.net.model import (
+    SLEEVE,
+    SLEEVE_VERSION,
+    DatapathConfig,
+    Endpoint,
+    ForwardingEntries,
+    Mac,
+    NextHop,
+    Packed,
+    Remote,
+)
 from weave.net.notifications import OverlayDevices, is_membership_change
-from weave.net.plan import ForwardingChange, Local, joined, plan_copies
+from weave.net.plan import ForwardingChange, LocalEntries, merge_changes, plan_replication
 from weave.net.repairs import Repairs
 from weave.netlink import messages
 from weave.netlink.connection import Netlink
@@ -43,7 +53,7 @@ ATTEMPTS = 2
 """If the kernel rejects a change, the entries are read again and the change is retried once."""
 
 
-class Snooping:
+class MulticastSnooping:
     """Reads the multicast groups with local members, which the bridge learns by IGMP and MLD snooping.
 
     After a relevant MDB notification, the whole group list is read again, because notifications may be lost.
@@ -70,11 +80,11 @@ class Snooping:
 
     def read(self, bridge: int, tunnels: Collection[int]) -> Membership:
         """Return the multicast groups with local members. Memberships learned on the `tunnels` ports are ignored."""
-        found = map(read_groups, self._netlink.dump(messages.dump_groups(), "list multicast groups"))
-        local = [item for item in found if item.bridge == bridge]
-        macs = {mac_of(group) for item in local for port, group in item.members if port not in tunnels}
+        bridges = map(read_groups, self._netlink.dump(messages.dump_groups(), "list multicast groups"))
+        local = [groups for groups in bridges if groups.bridge == bridge]
+        macs = {mac_of(group) for groups in local for port, group in groups.members if port not in tunnels}
         pruned = frozenset(mac for mac in macs if is_pruned(mac))
-        has_router = any(port not in tunnels for item in local for port in item.routers)
+        has_router = any(port not in tunnels for groups in local for port in groups.routers)
         if has_router or len(pruned) > MAX_ANNOUNCED_GROUPS:
             return Membership(frozenset(), everything=True)
         return Membership(pruned, everything=False)
@@ -100,7 +110,7 @@ class Overlay:
         self.device_steps = 0
         self.firewall = firewall
         self.table = ForwardingTable(netlink)
-        self.snooping = Snooping(netlink, namespace)
+        self.snooping = MulticastSnooping(netlink, namespace)
         self._config = config
         self._netlink = netlink
         self._namespace = namespace
@@ -124,7 +134,9 @@ class Overlay:
     async def open(self) -> None:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones."""
         self._versions |= {
-            version for version, name in self._config.tunnels.items() if devices.find(self._netlink, name) is not None
+            version
+            for version, name in self._config.tunnels.items()
+            if devices.find_device(self._netlink, name) is not None
         }
         self.firewall.adopt()
         self._remove(stale_devices.stale_tunnels(inspection.links(self._netlink), self._config))
@@ -148,10 +160,11 @@ class Overlay:
         With `entries`, reread the FDB and neighbour entries from the kernel instead of using the cached copy.
         """
         async with self._lock:
-            cached, steps = None if self._stale else self.table.actual, self.device_steps
+            cached = None if self._stale else self.table.actual
+            steps = self.device_steps
             self._reconcile_devices()
             if self.device_steps != steps:
-                self._repairs.note(
+                self._repairs.record(
                     "bridge",
                     "another program changed the bridge or one of its tunnel devices; the router restored them",
                     trio.current_time(),
@@ -180,11 +193,11 @@ class Overlay:
 
         A VTEP that has only a flood entry gets an empty list.
         """
-        found: dict[Packed, list[Endpoint]] = {vtep: [] for vtep in self.table.actual.floods}
+        by_vtep: dict[Packed, list[Endpoint]] = {vtep: [] for vtep in self.table.actual.floods}
         for vtep, endpoint in self._adopted_endpoints():
             if any(vtep):
-                found.setdefault(vtep, []).append(endpoint)
-        return {ip_address(vtep): endpoints for vtep, endpoints in found.items()}
+                by_vtep.setdefault(vtep, []).append(endpoint)
+        return {ip_address(vtep): endpoints for vtep, endpoints in by_vtep.items()}
 
     def adopted_sleeve(self) -> list[Endpoint]:
         """Return the remote endpoints whose FDB entries point to the sleeve's TAP device."""
@@ -247,16 +260,16 @@ class Overlay:
             async with self._lock:
                 await self._program()
 
-    def members(self) -> Membership:
+    def multicast_membership(self) -> Membership:
         """Return the multicast groups with members on this host."""
         return self.snooping.read(self.bridge, self._tunnels.values())
 
-    async def query_members(self) -> None:
+    async def send_multicast_queries(self) -> None:
         """Send IGMP and MLD general queries to the containers of all hosts."""
         frames = queries(mac_bytes(naming.bridge_mac(self._config.peer)))
-        await run_there_async(self._namespace, partial(announce, self._config.bridge, frames))
+        await run_in_netns_async(self._namespace, partial(send_gratuitous, self._config.bridge, frames))
 
-    async def set_local(self, local: Local, take_changes: Callable[[], tuple[set[Mac], set[Packed]]]) -> None:
+    async def set_local(self, local: LocalEntries, take_changes: Callable[[], tuple[set[Mac], set[Packed]]]) -> None:
         """Replace the local MACs and IPs, which take priority over conflicting MACs and IPs from peers.
 
         Each call of `take_changes` returns the container MACs and IPs that may have changed since the last call.
@@ -284,7 +297,7 @@ class Overlay:
             self.firewall.masqueraded = subnets
             await self.firewall.table.apply()
 
-    async def keep_sources(self, local: frozenset[IPAddress] | None) -> None:
+    async def preserve_client_ips(self, local: frozenset[IPAddress] | None) -> None:
         """Stop masquerading external clients' packets to the containers in `local`; None restores the masquerading."""
         async with self._lock:
             self.firewall.local = local
@@ -293,9 +306,9 @@ class Overlay:
     async def wipe(self) -> None:
         """Remove weave's devices and tables."""
         async with self._lock:
-            found = inspection.links(self._netlink)
-            self._remove(stale_devices.stale_tunnels(found, self._config))
-            self._remove([link for name in self._config.devices for link in found if link.name == name])
+            links = inspection.links(self._netlink)
+            self._remove(stale_devices.stale_tunnels(links, self._config))
+            self._remove([link for name in self._config.devices for link in links if link.name == name])
             self.remove_stale_bridges()
             await self.firewall.wipe()
 
@@ -306,7 +319,7 @@ class Overlay:
 
     def _reconcile_devices(self) -> None:
         ipv6 = self.mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
-        desired = devices.desired(self._config, self.mtu, self._versions, ipv6=ipv6)
+        desired = devices.desired_devices(self._config, self.mtu, self._versions, ipv6=ipv6)
         result = devices.reconcile(desired, self._netlink, self._namespace)
         if result.steps:
             self.device_steps += result.steps
@@ -317,31 +330,35 @@ class Overlay:
                     "cannot create a tunnel device; the peers that need it are unreachable",
                     extra=fields(device=name, reason=failure),
                 )
-        links, self._failed = result.links, result.failed
+        links = result.links
+        self._failed = result.failed
         self.bridge = links[self._config.bridge].index
         tunnels = {version: links[name].index for version, name in self._config.tunnels.items() if name in links}
         if tunnels != self._tunnels:
-            self._tunnels, self._stale = tunnels, True
+            self._tunnels = tunnels
+            self._stale = True
         try:
             ipv6 = run_in_netns(self._namespace, lambda: sysctl.prepare(self._config.bridge, ipv6=self._config.ipv6))
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
             ) from exc
-        if ipv6 != self._desired.takes_ipv6:
-            self._desired.takes_ipv6, self._stale = ipv6, True
+        if ipv6 != self._desired.has_ipv6:
+            self._desired.has_ipv6 = ipv6
+            self._stale = True
 
     async def _read(self) -> None:
         await self._read_into(self.table)
-        self._desired.mark_all()
-        self._stale, self._compared_at = False, trio.current_time()
+        self._desired.mark_all_dirty()
+        self._stale = False
+        self._compared_at = trio.current_time()
 
     async def _read_into(self, table: ForwardingTable) -> None:
         with run_in_netns(self._namespace, Netlink) as netlink:
             for _ in table.read(netlink, self.bridge, self._tunnels):
                 await trio.lowlevel.checkpoint()
 
-    async def _program(self, cached: Forwarding | None = None) -> None:
+    async def _program(self, cached: ForwardingEntries | None = None) -> None:
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 if attempt > 1:
@@ -351,7 +368,7 @@ class Overlay:
                     await self._read()
                     self._compare(cached)
                 await self._apply(await self._plan())
-                self._desired.clear_marks()
+                self._desired.clear_dirty()
             except EnvironmentFailure as exc:
                 if attempt == ATTEMPTS:
                     raise
@@ -371,13 +388,13 @@ class Overlay:
             }
             self._desired.set_vteps(vteps)
             floods = frozenset(vteps.values()) - {SLEEVE}
-            parts.append(plan_copies(floods, frozenset(copies(self._receivers, vteps, floods)), actual))
+            parts.append(plan_replication(floods, frozenset(multicast_entries(self._receivers, vteps, floods)), actual))
         for part in self._desired.differences(actual):
             parts.append(part)
             await trio.lowlevel.checkpoint()
-        return joined(parts)
+        return merge_changes(parts)
 
-    def _compare(self, cached: Forwarding | None) -> None:
+    def _compare(self, cached: ForwardingEntries | None) -> None:
         """Compare the kernel's FDB and neighbour entries with the desired entries, and record any drift."""
         actual = self.table.actual
         if cached is not None and (cached.tunnels, cached.neighbours, cached.floods) != (
@@ -385,7 +402,7 @@ class Overlay:
             actual.neighbours,
             actual.floods,
         ):
-            self._repairs.note(
+            self._repairs.record(
                 "forwarding",
                 "another program changed forwarding or neighbour entries of the bridge, "
                 "which misrouted packets; the router restored the entries",
@@ -395,22 +412,22 @@ class Overlay:
     async def _apply(self, change: ForwardingChange) -> None:
         if not change:
             return
-        moved = self._moved(change)
+        moved = self._gratuitous_frames(change)
         self._stale = True
         for _ in self.table.apply(change):
             await trio.lowlevel.checkpoint()
         self._stale = False
         if moved and self.local.neighbours:
-            await run_there_async(self._namespace, partial(announce, self._config.bridge, moved))
+            await run_in_netns_async(self._namespace, partial(send_gratuitous, self._config.bridge, moved))
 
-    def _moved(self, change: ForwardingChange) -> list[bytes]:
+    def _gratuitous_frames(self, change: ForwardingChange) -> list[bytes]:
         """Return gratuitous ARP and ND frames that notify local containers of remote IPs whose MAC has changed.
 
         The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them.
         """
         known = self.table.actual.neighbours
         frames = [
-            announcement(mac, ip)
+            gratuitous_frame(mac, ip)
             for ip, mac in change.neighbours
             if known.get(ip, self._removed.pop(ip, mac)) != mac and ip not in self.local.neighbours
         ]

@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import TypeVar
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
-from weave.net.model import AttachRequest, Forwarding, Mac, Packed, Route
+from weave.net.model import AttachRequest, ForwardingEntries, Mac, Packed, Route
 
 K = TypeVar("K", Mac, Packed)
 V = TypeVar("V", Mac, Packed)
@@ -28,9 +28,9 @@ class DesiredDevice:
     kind: str
     mac: str
     mtu: int
-    fixed: Mapping[int, bytes] = field(default_factory=dict)
+    immutable_options: Mapping[int, bytes] = field(default_factory=dict)
     """Options that cannot be changed later: if one differs, the device is replaced."""
-    hidden: Mapping[int, bytes] = field(default_factory=dict)
+    unreported_options: Mapping[int, bytes] = field(default_factory=dict)
     """More fixed options, which the kernel does not show."""
     options: Mapping[int, bytes] = field(default_factory=dict)
     master: str | None = None
@@ -42,7 +42,7 @@ class DesiredDevice:
 
 
 @dataclass(frozen=True, slots=True)
-class Device:
+class ActualDevice:
     """The actual state of a device."""
 
     index: int
@@ -58,14 +58,14 @@ class Device:
 
 
 @dataclass(frozen=True, slots=True)
-class Create:
+class CreateDevice:
     """Create a device."""
 
     desired: DesiredDevice
 
 
 @dataclass(frozen=True, slots=True)
-class Remove:
+class RemoveDevice:
     """Remove a device whose immutable options differ from the desired options."""
 
     name: str
@@ -73,7 +73,7 @@ class Remove:
 
 
 @dataclass(frozen=True, slots=True)
-class Foreign:
+class NameConflict:
     """A name conflict: another program's device already has the desired name."""
 
     name: str
@@ -82,7 +82,7 @@ class Foreign:
 
 
 @dataclass(frozen=True, slots=True)
-class Alter:
+class AlterDevice:
     """Change a device. Fields that are None or empty stay unchanged."""
 
     name: str
@@ -98,28 +98,31 @@ class Alter:
     up: bool = False
 
 
-DeviceStep = Create | Remove | Foreign | Alter
+DeviceStep = CreateDevice | RemoveDevice | NameConflict | AlterDevice
 
 
-def plan_devices(devices: Sequence[DesiredDevice], actual: Mapping[str, Device]) -> list[DeviceStep]:
-    """Return the next steps toward the desired devices. Plan again after applying a `Create` or `Remove` step."""
+def plan_devices(devices: Sequence[DesiredDevice], actual: Mapping[str, ActualDevice]) -> list[DeviceStep]:
+    """Return the next steps toward the desired devices.
+
+    Plan again after applying a `CreateDevice` or `RemoveDevice` step.
+    """
     steps: list[DeviceStep] = []
     for desired in devices:
         device = actual.get(desired.name)
         if device is None:
-            steps.append(Create(desired))
+            steps.append(CreateDevice(desired))
         elif device.kind != desired.kind:
-            steps.append(Foreign(desired.name, device.kind, desired.kind))
-        elif _differing(desired.fixed, device.data):
-            steps.append(Remove(desired.name, device.index))
+            steps.append(NameConflict(desired.name, device.kind, desired.kind))
+        elif _differing(desired.immutable_options, device.data):
+            steps.append(RemoveDevice(desired.name, device.index))
         elif desired.master is None or desired.master in actual:
             steps += _alter(desired, device)
     return steps
 
 
-def _alter(desired: DesiredDevice, device: Device) -> list[DeviceStep]:
-    untouched = Alter(desired.name, device.index, desired.kind)
-    change = Alter(
+def _alter(desired: DesiredDevice, device: ActualDevice) -> list[DeviceStep]:
+    untouched = AlterDevice(desired.name, device.index, desired.kind)
+    change = AlterDevice(
         desired.name,
         device.index,
         desired.kind,
@@ -143,13 +146,13 @@ def _differing(desired: Mapping[int, bytes], actual: Mapping[int, bytes]) -> dic
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalEntries:
     """The MACs and IPs on this host. If a peer announces the same MAC or IP, the local entry takes priority."""
 
     macs: Container[Mac]
     neighbours: Mapping[Packed, Mac]
     """Addresses of local containers."""
-    own: frozenset[Packed]
+    bridge_addresses: frozenset[Packed]
     """Addresses of the bridge itself."""
 
 
@@ -164,8 +167,8 @@ class ForwardingChange:
     stale_tunnels: Sequence[tuple[Mac, Packed]] = ()
     """Includes the old entry of a MAC that moves to the tunnel device of the other IP version."""
     stale_floods: Sequence[Packed] = ()
-    copies: Sequence[tuple[Mac, Packed]] = ()
-    stale_copies: Sequence[tuple[Mac, Packed]] = ()
+    multicast_entries: Sequence[tuple[Mac, Packed]] = ()
+    stale_multicast_entries: Sequence[tuple[Mac, Packed]] = ()
 
     def __bool__(self) -> bool:
         return any(
@@ -176,29 +179,29 @@ class ForwardingChange:
                 self.stale_neighbours,
                 self.stale_tunnels,
                 self.stale_floods,
-                self.copies,
-                self.stale_copies,
+                self.multicast_entries,
+                self.stale_multicast_entries,
             )
         )
 
 
-def plan_copies(
-    floods: frozenset[Packed], groups: frozenset[tuple[Mac, Packed]], actual: Forwarding
+def plan_replication(
+    floods: frozenset[Packed], groups: frozenset[tuple[Mac, Packed]], actual: ForwardingEntries
 ) -> ForwardingChange:
     """Return the changes to the flood list and to the multicast FDB entries, in a stable order."""
     return ForwardingChange(
         floods=sorted(floods - actual.floods),
         stale_floods=sorted(actual.floods - floods),
-        copies=sorted(groups - actual.copies),
-        stale_copies=sorted(actual.copies - groups),
+        multicast_entries=sorted(groups - actual.multicast_entries),
+        stale_multicast_entries=sorted(actual.multicast_entries - groups),
     )
 
 
-def joined(changes: Iterable[ForwardingChange]) -> ForwardingChange:
+def merge_changes(changes: Iterable[ForwardingChange]) -> ForwardingChange:
     """Combine several FDB and neighbour changes into one change, so that all additions precede all removals."""
     parts = list(changes)
     return ForwardingChange(
-        *([item for part in parts for item in getattr(part, name)] for name in ForwardingChange.__dataclass_fields__)
+        *([entry for part in parts for entry in getattr(part, name)] for name in ForwardingChange.__dataclass_fields__)
     )
 
 
@@ -206,19 +209,22 @@ def joined(changes: Iterable[ForwardingChange]) -> ForwardingChange:
 
 
 @dataclass(frozen=True, slots=True)
-class Inside:
+class MissingConfig:
     """The addresses and routes to add to a container's interface."""
 
     addresses: tuple[IPInterface, ...]
     routes: tuple[Route, ...]
 
 
-def plan_inside(request: AttachRequest, addresses: Iterable[IPInterface], routes: Iterable[Route]) -> Inside:
+def plan_missing_config(
+    request: AttachRequest, addresses: Iterable[IPInterface], routes: Iterable[Route]
+) -> MissingConfig:
     """Return the requested addresses and routes that the interface does not have yet."""
-    has, known = frozenset(addresses), frozenset(routes)
+    has = frozenset(addresses)
+    known = frozenset(routes)
     desired = desired_routes(request, [*has, *request.addresses])
-    return Inside(
-        addresses=tuple(dict.fromkeys(item for item in request.addresses if item not in has)),
+    return MissingConfig(
+        addresses=tuple(dict.fromkeys(address for address in request.addresses if address not in has)),
         routes=tuple(route for route in desired if Route(route.destination, route.gateway) not in known),
     )
 

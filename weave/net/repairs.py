@@ -14,7 +14,7 @@ RECENT_S = 600.0
 class Repair:
     """One change by another program that the router reverted."""
 
-    at: float
+    repaired_at: float
     subject: str
     """What was changed: `firewall`, `forwarding`, `bridge` or `forward`."""
     text: str
@@ -28,12 +28,12 @@ class Repairs:
         """During startup, differences are expected: the state is missing or comes from the previous router process."""
         self._last: deque[Repair] = deque(maxlen=MAX_REPAIRS)
 
-    def note(self, subject: str, text: str, now: float) -> None:
+    def record(self, subject: str, text: str, now: float) -> None:
         """Record a repair of kernel state, replacing any older repair with the same text."""
         if self.is_started:
-            self._last = deque((item for item in self._last if item.text != text), maxlen=MAX_REPAIRS)
+            self._last = deque((repair for repair in self._last if repair.text != text), maxlen=MAX_REPAIRS)
             self._last.append(Repair(now, subject, text))
 
     def recent(self, now: float) -> list[Repair]:
         """Return the repairs of kernel state from the last ten minutes, newest first."""
-        return [item for item in reversed(self._last) if now - item.at <= RECENT_S]
+        return [repair for repair in reversed(self._last) if now - repair.repaired_at <= RECENT_S]

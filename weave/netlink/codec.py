@@ -3,7 +3,7 @@
     message    len u32 | type u16 | flags u16 | seq u32 | pid u32 | fixed header of the type | attributes
     attribute  len u16 | type u16 (top bits: nested, network order) | payload | padding to 4 bytes
 
-The decoder raises only `GarbledNetlink` and never reads beyond its input.
+The decoder raises only `MalformedNetlink` and never reads beyond its input.
 """
 
 import sys
@@ -26,7 +26,7 @@ ALIGNMENT = 4
 NOTHING: Mapping[int, bytes] = {}
 
 
-class GarbledNetlink(EnvironmentFailure):
+class MalformedNetlink(EnvironmentFailure):
     """Data from a netlink socket has an invalid layout."""
 
 
@@ -100,15 +100,17 @@ def mapping(kind: int, values: Mapping[int, bytes]) -> bytes:
 
 def read_attributes(data: bytes, offset: int = 0) -> dict[int, bytes]:
     """Return the attributes from `offset` to the end, by number. For duplicates, the last attribute wins."""
-    found: dict[int, bytes] = {}
+    attributes: dict[int, bytes] = {}
     end = len(data)
     while offset + _ATTRIBUTE.size <= end:
         size, kind = _ATTRIBUTE.unpack_from(data, offset)
         if size < _ATTRIBUTE.size or offset + size > end:
-            raise GarbledNetlink(f"invalid netlink attribute {kind & NLA_TYPE_MASK}: length {size}, max {end - offset}")
-        found[kind & NLA_TYPE_MASK] = data[offset + _ATTRIBUTE.size : offset + size]
+            raise MalformedNetlink(
+                f"invalid netlink attribute {kind & NLA_TYPE_MASK}: length {size}, max {end - offset}"
+            )
+        attributes[kind & NLA_TYPE_MASK] = data[offset + _ATTRIBUTE.size : offset + size]
         offset += (size + ALIGNMENT - 1) & -ALIGNMENT
-    return found
+    return attributes
 
 
 def read_list(data: bytes) -> list[bytes]:
@@ -118,7 +120,7 @@ def read_list(data: bytes) -> list[bytes]:
     while offset + _ATTRIBUTE.size <= len(data):
         size, _ = _ATTRIBUTE.unpack_from(data, offset)
         if size < _ATTRIBUTE.size or offset + size > len(data):
-            raise GarbledNetlink(f"invalid netlink list item: length {size}, {len(data) - offset} bytes left")
+            raise MalformedNetlink(f"invalid netlink list item: length {size}, {len(data) - offset} bytes left")
         items.append(data[offset + _ATTRIBUTE.size : offset + size])
         offset += (size + ALIGNMENT - 1) & -ALIGNMENT
     return items
@@ -129,7 +131,7 @@ def read_u32(payload: bytes | None, default: int = 0) -> int:
     if payload is None:
         return default
     if len(payload) != 4:
-        raise GarbledNetlink(f"invalid netlink u32 attribute: {len(payload)} bytes, expected 4")
+        raise MalformedNetlink(f"invalid netlink u32 attribute: {len(payload)} bytes, expected 4")
     return int.from_bytes(payload, sys.byteorder)
 
 
@@ -143,10 +145,10 @@ def read_mac(payload: bytes | None) -> str:
     return payload.hex(":") if payload is not None and len(payload) == 6 else ""
 
 
-def read_fixed(layout: Struct, body: bytes) -> tuple[int, ...]:
+def read_header(layout: Struct, body: bytes) -> tuple[int, ...]:
     """Return the fields of the fixed header at the start of a body."""
     if len(body) < layout.size:
-        raise GarbledNetlink(f"truncated netlink message: {len(body)} bytes, expected at least {layout.size}")
+        raise MalformedNetlink(f"truncated netlink message: {len(body)} bytes, expected at least {layout.size}")
     return layout.unpack_from(body)
 
 
@@ -157,28 +159,28 @@ def split_datagram(data: bytes) -> list[KernelReply]:
     while offset + HEADER.size <= len(data):
         size, kind, flags, sequence, port = HEADER.unpack_from(data, offset)
         if size < HEADER.size or offset + size > len(data):
-            raise GarbledNetlink(f"invalid netlink message: length {size}, {len(data) - offset} bytes left")
+            raise MalformedNetlink(f"invalid netlink message: length {size}, {len(data) - offset} bytes left")
         replies.append(KernelReply(kind, flags, sequence, data[offset + HEADER.size : offset + size], port))
         offset += (size + ALIGNMENT - 1) & -ALIGNMENT
     if offset < len(data):
-        raise GarbledNetlink(f"{len(data) - offset} excess bytes after the last netlink message")
+        raise MalformedNetlink(f"{len(data) - offset} excess bytes after the last netlink message")
     return replies
 
 
 def read_error(reply: KernelReply) -> tuple[int, str]:
     """Return the errno (0: success) and the kernel's explanation from an NLMSG_ERROR message."""
-    (code,) = read_fixed(_ERROR_CODE, reply.body)
+    (code,) = read_header(_ERROR_CODE, reply.body)
     if not reply.flags & NLM_F_ACK_TLVS:
         return -code, ""
     offset = _ERROR_CODE.size + HEADER.size
     if not reply.flags & NLM_F_CAPPED:
-        (size, *_) = read_fixed(HEADER, reply.body[_ERROR_CODE.size :])
+        (size, *_) = read_header(HEADER, reply.body[_ERROR_CODE.size :])
         offset = _ERROR_CODE.size + ((size + ALIGNMENT - 1) & -ALIGNMENT)
     return -code, read_text(read_attributes(reply.body, offset).get(NLMSGERR_ATTR_MSG))
 
 
 def read_done(reply: KernelReply) -> tuple[int, str]:
     """Return the errno (0: complete) and the kernel's explanation from the NLMSG_DONE message that ends a dump."""
-    (code,) = read_fixed(_ERROR_CODE, reply.body)
+    (code,) = read_header(_ERROR_CODE, reply.body)
     words = read_attributes(reply.body, _ERROR_CODE.size) if reply.flags & NLM_F_ACK_TLVS else {}
     return -code, read_text(words.get(NLMSGERR_ATTR_MSG))

@@ -153,15 +153,15 @@ class Netlink:
         The error message reads "cannot <subject>". `subject` is a string, or a function that returns the string for the
         index of the failed message.
         """
-        for error in self.attempt(messages):
+        for error in self.run_all(messages):
             text = subject if isinstance(subject, str) else subject(error.index)
             raise NetlinkFailure(text, error.code, error.reason)
 
-    def attempt(self, messages: Sequence[Message]) -> list[BatchError]:
+    def run_all(self, messages: Sequence[Message]) -> list[BatchError]:
         """Execute all messages in order, even after an error; return a `BatchError` for each rejected message."""
         errors: list[BatchError] = []
         for start in range(0, len(messages), BATCH_MESSAGES):
-            errors += self._attempt_batch(messages[start : start + BATCH_MESSAGES], start)
+            errors += self._run_batch(messages[start : start + BATCH_MESSAGES], start)
         self.sent += len(messages)
         self.refused += len(errors)
         return errors
@@ -211,12 +211,12 @@ class Netlink:
     def _dump_once(self, message: Message, subject: str) -> tuple[list[bytes], bool]:
         bodies: list[bytes] = []
         interrupted = False
-        for piece, is_interrupted in self.pieces(message, subject):
+        for piece, is_interrupted in self.dump_batches(message, subject):
             bodies += piece
             interrupted = interrupted or is_interrupted
         return bodies, interrupted
 
-    def pieces(self, message: Message, subject: str) -> Iterator[tuple[list[bytes], bool]]:
+    def dump_batches(self, message: Message, subject: str) -> Iterator[tuple[list[bytes], bool]]:
         """Yield the replies of a dump in batches, each with a flag that is True if the kernel set NLM_F_DUMP_INTR.
 
         The flag means that the kernel's state changed during the dump, so the dump may lack entries. Other tasks may
@@ -244,7 +244,7 @@ class Netlink:
             if is_complete:
                 return
 
-    def _attempt_batch(self, messages: Sequence[Message], offset: int) -> list[BatchError]:
+    def _run_batch(self, messages: Sequence[Message], offset: int) -> list[BatchError]:
         first = self._send(messages, NLM_F_ACK)
         last = first + len(messages) - 1
         errors: list[BatchError] = []
@@ -258,17 +258,17 @@ class Netlink:
                 if reply.sequence == last:
                     return errors
 
-    def _send(self, messages: Sequence[Message], more_flags: int, flagged: int = -1) -> int:
+    def _send(self, messages: Sequence[Message], extra_flags: int, flagged: int = -1) -> int:
         """Send all netlink messages in one datagram; return the first sequence number.
 
-        `more_flags` is added to the flags of the message at index `flagged`.
+        `extra_flags` is added to the flags of the message at index `flagged`.
         """
         first = self._sequence + 1
         self._sequence += len(messages)
         marked = first + flagged % len(messages)
         pieces = []
         for sequence, (kind, flags, body) in enumerate(messages, first):
-            all_flags = flags | NLM_F_REQUEST | (more_flags if sequence == marked else 0)
+            all_flags = flags | NLM_F_REQUEST | (extra_flags if sequence == marked else 0)
             pieces.append(HEADER.pack(HEADER.size + len(body), kind, all_flags, sequence, 0))
             pieces.append(body)
             pieces.append(bytes(-len(body) & 3))

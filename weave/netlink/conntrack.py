@@ -14,17 +14,36 @@ from weave.netlink.codec import Message, attribute, nested, read_attributes
 from weave.netlink.nftables import GENERIC
 
 NFNL_SUBSYS_CTNETLINK = 1
-IPCTNL_MSG_CT_NEW, IPCTNL_MSG_CT_GET, IPCTNL_MSG_CT_DELETE = 0, 1, 2
-CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ID, CTA_STATUS_MASK = 1, 2, 3, 12, 26
-CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
-CTA_IP_V4_SRC, CTA_IP_V4_DST, CTA_IP_V6_SRC, CTA_IP_V6_DST = 1, 2, 3, 4
-CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
-CTA_PROTOINFO, CTA_TIMEOUT = 4, 7
+IPCTNL_MSG_CT_NEW = 0
+IPCTNL_MSG_CT_GET = 1
+IPCTNL_MSG_CT_DELETE = 2
+CTA_TUPLE_ORIG = 1
+CTA_TUPLE_REPLY = 2
+CTA_STATUS = 3
+CTA_ID = 12
+CTA_STATUS_MASK = 26
+CTA_TUPLE_IP = 1
+CTA_TUPLE_PROTO = 2
+CTA_IP_V4_SRC = 1
+CTA_IP_V4_DST = 2
+CTA_IP_V6_SRC = 3
+CTA_IP_V6_DST = 4
+CTA_PROTO_NUM = 1
+CTA_PROTO_SRC_PORT = 2
+CTA_PROTO_DST_PORT = 3
+CTA_PROTOINFO = 4
+CTA_TIMEOUT = 7
 CTA_PROTOINFO_TCP = 1
-CTA_PROTOINFO_TCP_STATE, CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, CTA_PROTOINFO_TCP_FLAGS_REPLY = 1, 4, 5
+CTA_PROTOINFO_TCP_STATE = 1
+CTA_PROTOINFO_TCP_FLAGS_ORIGINAL = 4
+CTA_PROTOINFO_TCP_FLAGS_REPLY = 5
 TCP_CONNTRACK_ESTABLISHED = 3
-TCP_BE_LIBERAL, TCP_DATA_UNACKNOWLEDGED, TCP_MAXACK_SET = 0x08, 0x10, 0x20
-IPS_SEEN_REPLY, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 4, 1 << 5
+TCP_BE_LIBERAL = 0x08
+TCP_DATA_UNACKNOWLEDGED = 0x10
+TCP_MAXACK_SET = 0x20
+IPS_SEEN_REPLY = 1 << 1
+IPS_SRC_NAT = 1 << 4
+IPS_DST_NAT = 1 << 5
 NETLINK_SOCK_DIAG = 4
 SOCK_DESTROY = 21
 INET_DIAG_REQUEST = Struct(">BBBxIHH16s16sIQ")
@@ -36,7 +55,7 @@ FiveTuple = tuple[bytes, bytes, int, int, int]
 """One direction of a connection: packed source and destination, protocol, source port and destination port."""
 
 
-class Translated(NamedTuple):
+class NatEntry(NamedTuple):
     """A connection with DNAT."""
 
     protocol: int
@@ -48,41 +67,41 @@ class Translated(NamedTuple):
     server: IPAddress
     """The destination after DNAT."""
     server_port: int
-    is_answered: bool
-    original: bytes
+    has_seen_reply: bool
+    original_tuple: bytes
     """The original tuple, which identifies the conntrack entry."""
     entry_id: bytes = b""
     """Distinguishes the entry from a later entry with the same tuple, such as that of a retransmitted SYN."""
 
 
-class Masqueraded(NamedTuple):
+class SnatEntry(NamedTuple):
     """A connection with SNAT."""
 
     client: IPAddress
     source: IPAddress
     """The source after SNAT."""
     server: IPAddress
-    original: bytes
+    original_tuple: bytes
     """The original tuple, which identifies the conntrack entry."""
 
 
-def dump_masqueraded() -> Message:
+def dump_snat_entries() -> Message:
     """Request all conntrack entries with SNAT; older kernels list all connections."""
     return _dump(IPS_SRC_NAT)
 
 
-def read_masqueraded(body: bytes) -> Masqueraded | None:
-    """Decode one reply to `dump_masqueraded`; None for a connection without NAT."""
-    found = read_attributes(body, GENERIC.size)
-    original = found.get(CTA_TUPLE_ORIG, b"")
+def read_snat_entry(body: bytes) -> SnatEntry | None:
+    """Decode one reply to `dump_snat_entries`; None for a connection without NAT."""
+    attributes = read_attributes(body, GENERIC.size)
+    original = attributes.get(CTA_TUPLE_ORIG, b"")
     _, client, _, _, _ = _read_tuple(original)
-    _, server, _, source, _ = _read_tuple(found.get(CTA_TUPLE_REPLY, b""))
+    _, server, _, source, _ = _read_tuple(attributes.get(CTA_TUPLE_REPLY, b""))
     if client is None or server is None or source is None or source == client:
         return None
-    return Masqueraded(client, source, server, original)
+    return SnatEntry(client, source, server, original)
 
 
-def dump_translated() -> Message:
+def dump_dnat_entries() -> Message:
     """Request all conntrack entries with DNAT; older kernels list all connections."""
     return _dump(IPS_DST_NAT)
 
@@ -101,22 +120,22 @@ def _dump(kind: int) -> Message:
     )
 
 
-def read_translated(body: bytes) -> Translated | None:
-    """Decode one reply to `dump_translated`; None for a connection without ports or without NAT."""
-    found = read_connection(body)
-    return None if found is None or found.server == found.address else found
+def read_dnat_entry(body: bytes) -> NatEntry | None:
+    """Decode one reply to `dump_dnat_entries`; None for a connection without ports or without NAT."""
+    entry = read_connection(body)
+    return None if entry is None or entry.server == entry.address else entry
 
 
-def read_connection(body: bytes) -> Translated | None:
+def read_connection(body: bytes) -> NatEntry | None:
     """Read a conntrack entry, with or without DNAT; None for a connection without ports."""
-    found = read_attributes(body, GENERIC.size)
-    original = found.get(CTA_TUPLE_ORIG, b"")
+    attributes = read_attributes(body, GENERIC.size)
+    original = attributes.get(CTA_TUPLE_ORIG, b"")
     protocol, client, client_port, address, port = _read_tuple(original)
-    _, server, server_port, _, _ = _read_tuple(found.get(CTA_TUPLE_REPLY, b""))
+    _, server, server_port, _, _ = _read_tuple(attributes.get(CTA_TUPLE_REPLY, b""))
     if client is None or address is None or server is None or not port:
         return None
-    status = int.from_bytes(found.get(CTA_STATUS, b""))
-    return Translated(
+    status = int.from_bytes(attributes.get(CTA_STATUS, b""))
+    return NatEntry(
         protocol,
         client,
         client_port,
@@ -126,19 +145,19 @@ def read_connection(body: bytes) -> Translated | None:
         server_port,
         bool(status & IPS_SEEN_REPLY),
         original,
-        found.get(CTA_ID, b""),
+        attributes.get(CTA_ID, b""),
     )
 
 
-def delete_entry(connection: Translated | Masqueraded) -> Message:
+def delete_entry(connection: NatEntry | SnatEntry) -> Message:
     """Delete a conntrack entry, so that the next packet of the connection passes the NAT rules again."""
     family = socket.AF_INET if connection.client.version == 4 else socket.AF_INET6
-    entry_id = connection.entry_id if isinstance(connection, Translated) else b""
+    entry_id = connection.entry_id if isinstance(connection, NatEntry) else b""
     return Message(
         _kind(IPCTNL_MSG_CT_DELETE),
         0,
         GENERIC.pack(family, 0, 0)
-        + nested(CTA_TUPLE_ORIG, connection.original)
+        + nested(CTA_TUPLE_ORIG, connection.original_tuple)
         + (attribute(CTA_ID, entry_id) if entry_id else b""),
     )
 
@@ -155,7 +174,7 @@ def is_established(body: bytes) -> bool:
     return state == bytes([TCP_CONNTRACK_ESTABLISHED])
 
 
-def relax_tcp(connection: FiveTuple) -> Message:
+def set_tcp_liberal(connection: FiveTuple) -> Message:
     """Set conntrack's be-liberal flag on a TCP connection, which disables the TCP window check.
 
     Also clear the entry's flags `TCP_DATA_UNACKNOWLEDGED` and `TCP_MAXACK_SET`, in both directions.
@@ -205,7 +224,7 @@ def _for_entry(message: int, connection: FiveTuple, changes: bytes = b"") -> Mes
     )
 
 
-def destroy_socket(connection: Translated) -> Message:
+def destroy_socket(connection: NatEntry) -> Message:
     """Destroy the socket that opened a NATed connection, which also resets the connection.
 
     Send this message on a `NETLINK_SOCK_DIAG` socket.

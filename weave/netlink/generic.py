@@ -6,7 +6,7 @@ The kernel assigns the ID when it loads the family's module. A lookup also loads
 from struct import Struct
 
 from weave.netlink import codec
-from weave.netlink.codec import GarbledNetlink, Message, read_attributes, read_fixed
+from weave.netlink.codec import MalformedNetlink, Message, read_attributes, read_header
 
 GENERIC = Struct("=BBxx")
 """The genlmsghdr: command, version."""
@@ -26,9 +26,9 @@ def get_family(name: str) -> Message:
 
 def read_family(body: bytes) -> int:
     """Read the reply to `get_family`."""
-    read_fixed(GENERIC, body)
+    read_header(GENERIC, body)
     number = read_attributes(body, GENERIC.size).get(CTRL_ATTR_FAMILY_ID, b"")
     if len(number) != 2:
-        raise GarbledNetlink(f"invalid generic netlink family ID: {len(number)} bytes, expected 2")
-    (found,) = Struct("=H").unpack(number)
-    return int(found)
+        raise MalformedNetlink(f"invalid generic netlink family ID: {len(number)} bytes, expected 2")
+    (family_id,) = Struct("=H").unpack(number)
+    return int(family_id)

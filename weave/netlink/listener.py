@@ -16,19 +16,22 @@ BUFFER_BYTES = 1 << 18
 
 
 def listen(
-    protocol: int, groups: Iterable[int], buffer: int = BUFFER_BYTES, subject: str = "listen for changes in the kernel"
+    protocol: int,
+    groups: Iterable[int],
+    buffer_bytes: int = BUFFER_BYTES,
+    subject: str = "listen for changes in the kernel",
 ) -> socket.socket:
     """Return a non-blocking socket that joins these netlink multicast groups, in the calling thread's namespace.
 
-    Notifications that overflow the receive buffer of `buffer` bytes are lost, and then `recv` fails once with ENOBUFS.
-    If the socket cannot be opened, raise `NetlinkFailure` with `subject`.
+    Notifications that overflow the receive buffer of `buffer_bytes` bytes are lost, and then `recv` fails once with
+    ENOBUFS. If the socket cannot be opened, raise `NetlinkFailure` with `subject`.
     """
     with ExitStack() as undo:
         try:
             listener = undo.enter_context(
                 socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, protocol)
             )
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer)
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
             listener.bind((0, 0))
             for group in groups:
                 listener.setsockopt(SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group)

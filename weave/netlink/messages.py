@@ -21,7 +21,8 @@ ADDRESS = Struct("=BBBBi")
 """The ifaddrmsg: family, prefix length, flags, scope, index."""
 ROUTE = Struct("=BBBBBBBBI")
 """The rtmsg: family, destination and source length, tos, table, protocol, scope, type, flags."""
-IPV4_OCTETS, IPV6_OCTETS = 4, 16
+IPV4_OCTETS = 4
+IPV6_OCTETS = 16
 BRIDGE_PORT = Struct("=B3xI")
 """The br_port_msg: family, index of the bridge."""
 _NSID = Struct("=B3x")
@@ -61,7 +62,7 @@ def get_link(name: str) -> Message:
     return Message(nl.RTM_GETLINK, 0, body + _SKIP_STATISTICS)
 
 
-def get_link_at(index: int, namespace: int | None = None) -> Message:
+def get_link_by_index(index: int, namespace: int | None = None) -> Message:
     """Request one link by ifindex, optionally in another network namespace given by its nsid."""
     where = b"" if namespace is None else codec.u32(nl.IFLA_TARGET_NETNSID, namespace)
     return Message(nl.RTM_GETLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, index, 0, 0) + where + _SKIP_STATISTICS)
@@ -161,7 +162,7 @@ def set_master(index: int, master: int) -> Message:
     return _change(index, "", codec.u32(nl.IFLA_MASTER, master))
 
 
-def set_data(index: int, kind: str, data: Mapping[int, bytes]) -> Message:
+def set_link_data(index: int, kind: str, data: Mapping[int, bytes]) -> Message:
     """Change the type-specific options of a device (IFLA_INFO_DATA)."""
     return _change(
         index,
@@ -254,9 +255,9 @@ def dump_routes(version: int) -> Message:
 
 
 def get_route(
-    destination: IPAddress, source: IPAddress | None = None, arrives: int = 0, port: tuple[int, int] | None = None
+    destination: IPAddress, source: IPAddress | None = None, ingress_index: int = 0, port: tuple[int, int] | None = None
 ) -> Message:
-    """Request a route lookup for an address. `arrives` is the ingress ifindex, or 0 for locally generated traffic.
+    """Request a route lookup for an address. `ingress_index` is an ifindex, or 0 for locally generated traffic.
 
     `port` is the pair (IP protocol number, destination port), which ip rules can match. The reply names the routing
     table that matched; for IPv4, it does so only with the flag RTM_F_LOOKUP_TABLE. IPv6 does not need the flag, and a
@@ -271,7 +272,7 @@ def get_route(
         body += codec.attribute(nl.RTA_SRC, source.packed)
     if port is not None:
         body += codec.attribute(nl.RTA_IP_PROTO, bytes([port[0]])) + codec.attribute(nl.RTA_DPORT, port[1].to_bytes(2))
-    return Message(nl.RTM_GETROUTE, 0, body + (codec.u32(nl.RTA_IIF, arrives) if arrives else b""))
+    return Message(nl.RTM_GETROUTE, 0, body + (codec.u32(nl.RTA_IIF, ingress_index) if ingress_index else b""))
 
 
 def add_route(
@@ -307,7 +308,7 @@ def add_route(
 # Forwarding entries and neighbours (hot)
 
 
-def dump_forwarding(device: int) -> Message:
+def dump_fdb(device: int) -> Message:
     """Request the FDB entries of a bridge port: both the device's entries (self) and the bridge's (master)."""
     return Message(nl.RTM_GETNEIGH, 0, NEIGHBOUR.pack(nl.AF_BRIDGE, device, 0, 0, 0))
 
@@ -326,7 +327,7 @@ def get_neighbour(device: int, address: IPAddress) -> Message:
     )
 
 
-def _tunnel(kind: int, flags: int, device: int, mac: bytes, vtep: bytes) -> Message:
+def _vxlan_fdb_message(kind: int, flags: int, device: int, mac: bytes, vtep: bytes) -> Message:
     size = len(vtep)
     return Message(
         kind,
@@ -349,22 +350,22 @@ def _tunnel(kind: int, flags: int, device: int, mac: bytes, vtep: bytes) -> Mess
 
 def add_flood(device: int, mac: bytes, vtep: bytes) -> Message:
     """Append a VTEP to a MAC's VXLAN FDB entry. The all-zeros MAC is the flood list."""
-    return _tunnel(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_APPEND, device, mac, vtep)
+    return _vxlan_fdb_message(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_APPEND, device, mac, vtep)
 
 
-def add_blackhole(device: int, mac: bytes, own: bytes) -> Message:
-    """Blackhole a MAC, with a VXLAN FDB entry that points to an unused VNI at the loopback address `own`.
+def add_blackhole(device: int, mac: bytes, local_vtep: bytes) -> Message:
+    """Blackhole a MAC, with a VXLAN FDB entry that points to an unused VNI at the loopback address `local_vtep`.
 
     The VXLAN device counts the dropped frames as errors. The loopback address is needed because the device rejects an
     FDB entry without a destination.
     """
-    kind, flags, body = add_flood(device, mac, own)
+    kind, flags, body = add_flood(device, mac, local_vtep)
     return Message(kind, flags, body + _NO_NETWORK)
 
 
-def delete_blackhole(device: int, mac: bytes, own: bytes) -> Message:
+def delete_blackhole(device: int, mac: bytes, local_vtep: bytes) -> Message:
     """Revert `add_blackhole`."""
-    kind, flags, body = delete_tunnel(device, mac, own)
+    kind, flags, body = delete_vxlan_fdb(device, mac, local_vtep)
     return Message(kind, flags, body + _NO_NETWORK)
 
 
@@ -373,17 +374,17 @@ def dump_groups() -> Message:
     return Message(nl.RTM_GETMDB, 0, BRIDGE_PORT.pack(nl.AF_BRIDGE, 0))
 
 
-def set_tunnel(device: int, mac: bytes, vtep: bytes) -> Message:
+def set_vxlan_fdb(device: int, mac: bytes, vtep: bytes) -> Message:
     """Set the VXLAN FDB entry that forwards a MAC to a single VTEP."""
-    return _tunnel(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_REPLACE, device, mac, vtep)
+    return _vxlan_fdb_message(nl.RTM_NEWNEIGH, nl.NLM_F_CREATE | nl.NLM_F_REPLACE, device, mac, vtep)
 
 
-def delete_tunnel(device: int, mac: bytes, vtep: bytes) -> Message:
-    """Delete a VXLAN FDB entry that `add_flood` or `set_tunnel` has added."""
-    return _tunnel(nl.RTM_DELNEIGH, 0, device, mac, vtep)
+def delete_vxlan_fdb(device: int, mac: bytes, vtep: bytes) -> Message:
+    """Delete a VXLAN FDB entry that `add_flood` or `set_vxlan_fdb` has added."""
+    return _vxlan_fdb_message(nl.RTM_DELNEIGH, 0, device, mac, vtep)
 
 
-def set_port_of(device: int, mac: bytes) -> Message:
+def set_bridge_fdb(device: int, mac: bytes) -> Message:
     """Add a static, externally learned bridge FDB entry that forwards `mac` to the bridge port `device`."""
     return Message(
         nl.RTM_NEWNEIGH,
@@ -392,8 +393,8 @@ def set_port_of(device: int, mac: bytes) -> Message:
     )
 
 
-def delete_port_of(device: int, mac: bytes) -> Message:
-    """Revert `set_port_of`."""
+def delete_bridge_fdb(device: int, mac: bytes) -> Message:
+    """Revert `set_bridge_fdb`."""
     return Message(
         nl.RTM_DELNEIGH, 0, _PORT.pack(nl.AF_BRIDGE, device, nl.NUD_NOARP, nl.NTF_MASTER, 0, 10, nl.NDA_LLADDR, mac)
     )

@@ -17,27 +17,60 @@ from weave.netlink.codec import KernelReply, Message, attribute, nested, read_at
 from weave.netlink.constants import NLM_F_CREATE
 
 NFNL_SUBSYS_NFTABLES = 10
-NFNL_MSG_BATCH_BEGIN, NFNL_MSG_BATCH_END = 16, 17
-NFT_MSG_GETTABLE, NFT_MSG_DELTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_DELRULE = 1, 2, 3, 6, 8
-NFT_MSG_NEWSETELEM, NFT_MSG_GETSETELEM, NFT_MSG_DELSETELEM, NFT_MSG_NEWGEN, NFT_MSG_GETGEN = 12, 13, 14, 15, 16
-NFPROTO_INET, NFPROTO_IPV4, NFPROTO_NETDEV, NFPROTO_BRIDGE, NFPROTO_IPV6 = 1, 2, 5, 7, 10
-NFTA_TABLE_NAME, NFTA_TABLE_USE, NFTA_TABLE_HANDLE = 1, 3, 4
+NFNL_MSG_BATCH_BEGIN = 16
+NFNL_MSG_BATCH_END = 17
+NFT_MSG_GETTABLE = 1
+NFT_MSG_DELTABLE = 2
+NFT_MSG_NEWCHAIN = 3
+NFT_MSG_NEWRULE = 6
+NFT_MSG_DELRULE = 8
+NFT_MSG_NEWSETELEM = 12
+NFT_MSG_GETSETELEM = 13
+NFT_MSG_DELSETELEM = 14
+NFT_MSG_NEWGEN = 15
+NFT_MSG_GETGEN = 16
+NFPROTO_INET = 1
+NFPROTO_IPV4 = 2
+NFPROTO_NETDEV = 5
+NFPROTO_BRIDGE = 7
+NFPROTO_IPV6 = 10
+NFTA_TABLE_NAME = 1
+NFTA_TABLE_USE = 3
+NFTA_TABLE_HANDLE = 4
 """Chains, rules, sets and elements use the same attribute number for the name of their table."""
-NFTA_RULE_CHAIN, NFTA_CHAIN_NAME, NFTA_CHAIN_HOOK, NFTA_HOOK_HOOKNUM = 2, 3, 4, 1
-NF_INET_LOCAL_IN, NF_INET_FORWARD = 1, 2
-NFTA_SET_ELEM_LIST_TABLE, NFTA_SET_ELEM_LIST_SET, NFTA_SET_ELEM_LIST_ELEMENTS = 1, 2, 3
-NFTA_LIST_ELEM, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA = 1, 1, 2
+NFTA_RULE_CHAIN = 2
+NFTA_CHAIN_NAME = 3
+NFTA_CHAIN_HOOK = 4
+NFTA_HOOK_HOOKNUM = 1
+NF_INET_LOCAL_IN = 1
+NF_INET_FORWARD = 2
+NFTA_SET_ELEM_LIST_TABLE = 1
+NFTA_SET_ELEM_LIST_SET = 2
+NFTA_SET_ELEM_LIST_ELEMENTS = 3
+NFTA_LIST_ELEM = 1
+NFTA_SET_ELEM_KEY = 1
+NFTA_SET_ELEM_DATA = 2
 NFTA_GEN_ID = 1
-NFTA_DATA_VALUE, NFTA_DATA_VERDICT, NFTA_VERDICT_CODE, NFTA_VERDICT_CHAIN = 1, 2, 1, 2
+NFTA_DATA_VALUE = 1
+NFTA_DATA_VERDICT = 2
+NFTA_VERDICT_CODE = 1
+NFTA_VERDICT_CHAIN = 2
 NFT_GOTO = -4
 GENERIC = Struct(">BBH")
 """nfgenmsg: family, version, resource; the resource of a batch is its subsystem."""
 NOT_FOUND = frozenset({errno.ENOENT})
 STALE = frozenset({errno.ENOENT, errno.EEXIST, errno.EBUSY})
 """The errnos which indicate that an element update was based on stale table state."""
-NFT_MSG_GETRULE, NFT_MSG_GETSET = 7, 10
-NFTA_SET_NAME, NFTA_RULE_EXPRESSIONS, NFTA_RULE_USERDATA, NFTNL_UDATA_RULE_COMMENT = 2, 4, 7, 0
-NFTA_EXPR_NAME, NFTA_EXPR_DATA, NFTA_COUNTER_BYTES, NFTA_COUNTER_PACKETS = 1, 2, 1, 2
+NFT_MSG_GETRULE = 7
+NFT_MSG_GETSET = 10
+NFTA_SET_NAME = 2
+NFTA_RULE_EXPRESSIONS = 4
+NFTA_RULE_USERDATA = 7
+NFTNL_UDATA_RULE_COMMENT = 0
+NFTA_EXPR_NAME = 1
+NFTA_EXPR_DATA = 2
+NFTA_COUNTER_BYTES = 1
+NFTA_COUNTER_PACKETS = 2
 ELEMENTS_PER_MESSAGE = 256
 """The element limit per message. An attribute holds 64 KiB; 256 verdict map elements need half as much."""
 _VERDICT = Struct(">i")
@@ -61,7 +94,7 @@ class TableState(NamedTuple):
     """A table's handle and object count, used to detect that the table was replaced or flushed."""
 
     handle: bytes
-    used: bytes
+    object_count: bytes
     """How many chains, sets and other objects the table contains."""
 
 
@@ -120,8 +153,8 @@ def delete_table(family: int, name: str) -> Message:
 
 def read_table(body: bytes) -> TableState:
     """Read the reply to `get_table`."""
-    found = read_attributes(body, GENERIC.size)
-    return TableState(found.get(NFTA_TABLE_HANDLE, b""), found.get(NFTA_TABLE_USE, b""))
+    attributes = read_attributes(body, GENERIC.size)
+    return TableState(attributes.get(NFTA_TABLE_HANDLE, b""), attributes.get(NFTA_TABLE_USE, b""))
 
 
 def dump_rules(family: int, table: str) -> Message:
@@ -131,16 +164,16 @@ def dump_rules(family: int, table: str) -> Message:
 
 def read_rule(body: bytes) -> RuleInfo:
     """Decode one reply to `dump_rules`. nft stores a rule's comment in the rule's user data: type, length, text."""
-    found = read_attributes(body, GENERIC.size)
-    data = found.get(NFTA_RULE_USERDATA, b"")
+    attributes = read_attributes(body, GENERIC.size)
+    data = attributes.get(NFTA_RULE_USERDATA, b"")
     comment = read_text(data[2:]) if data[:1] == bytes([NFTNL_UDATA_RULE_COMMENT]) else ""
-    expressions = map(read_attributes, read_list(found.get(NFTA_RULE_EXPRESSIONS, b"")))
+    expressions = map(read_attributes, read_list(attributes.get(NFTA_RULE_EXPRESSIONS, b"")))
     packets = sum(
-        int.from_bytes(read_attributes(item.get(NFTA_EXPR_DATA, b"")).get(NFTA_COUNTER_PACKETS, b""))
-        for item in expressions
-        if read_text(item.get(NFTA_EXPR_NAME)) == "counter"
+        int.from_bytes(read_attributes(expression.get(NFTA_EXPR_DATA, b"")).get(NFTA_COUNTER_PACKETS, b""))
+        for expression in expressions
+        if read_text(expression.get(NFTA_EXPR_NAME)) == "counter"
     )
-    return RuleInfo(read_text(found.get(NFTA_RULE_CHAIN)), comment, packets)
+    return RuleInfo(read_text(attributes.get(NFTA_RULE_CHAIN)), comment, packets)
 
 
 def dump_sets(family: int, table: str) -> Message:
@@ -178,11 +211,11 @@ def changed_table(notification: KernelReply) -> str:
 
 def changed_chain(notification: KernelReply) -> tuple[str, int | None]:
     """Return the chain name in a rule or chain notification, and the chain's hook number (None if absent)."""
-    found = read_attributes(notification.body, GENERIC.size)
+    attributes = read_attributes(notification.body, GENERIC.size)
     if notification.kind & 0xFF in (NFT_MSG_NEWRULE, NFT_MSG_DELRULE):
-        return read_text(found.get(NFTA_RULE_CHAIN)), None
-    hook = read_attributes(found.get(NFTA_CHAIN_HOOK, b"")).get(NFTA_HOOK_HOOKNUM)
-    return read_text(found.get(NFTA_CHAIN_NAME)), None if hook is None else int.from_bytes(hook)
+        return read_text(attributes.get(NFTA_RULE_CHAIN)), None
+    hook = read_attributes(attributes.get(NFTA_CHAIN_HOOK, b"")).get(NFTA_HOOK_HOOKNUM)
+    return read_text(attributes.get(NFTA_CHAIN_NAME)), None if hook is None else int.from_bytes(hook)
 
 
 def _kind(message: int) -> int:

@@ -14,11 +14,22 @@ from weave.netlink.constants import NLM_F_REQUEST
 from weave.netlink.nftables import GENERIC
 
 _SUBSYSTEM = 3 << 8
-_PACKET, _VERDICT, _CONFIG = _SUBSYSTEM, _SUBSYSTEM | 1, _SUBSYSTEM | 2
-_CFG_CMD, _CFG_PARAMS, _CFG_MAX_LENGTH, _CFG_MASK, _CFG_FLAGS = 1, 2, 3, 4, 5
-_PACKET_HEADER, _VERDICT_HEADER, _PAYLOAD = 1, 2, 10
-_BIND, _COPY_PACKET, _FAIL_OPEN = 1, 2, 1
-NF_ACCEPT, NF_REPEAT = 1, 4
+_PACKET = _SUBSYSTEM
+_VERDICT = _SUBSYSTEM | 1
+_CONFIG = _SUBSYSTEM | 2
+_CFG_CMD = 1
+_CFG_PARAMS = 2
+_CFG_MAX_LENGTH = 3
+_CFG_MASK = 4
+_CFG_FLAGS = 5
+_PACKET_HEADER = 1
+_VERDICT_HEADER = 2
+_PAYLOAD = 10
+_BIND = 1
+_COPY_PACKET = 2
+_FAIL_OPEN = 1
+NF_ACCEPT = 1
+NF_REPEAT = 4
 _COMMAND = Struct(">BxH")
 _PARAMETERS = Struct(">IB")
 _U32 = Struct(">I")
@@ -28,7 +39,7 @@ _ID_BYTES = 4
 class QueuedPacket(NamedTuple):
     """A packet that waits for its verdict."""
 
-    ident: bytes
+    packet_id: bytes
     data: bytes
     """The packet, starting at the IP header."""
 
@@ -54,7 +65,7 @@ def bind(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Message]:
 
 
 def queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
-    """Yield the packets of a datagram; raise `GarbledNetlink` if it is invalid."""
+    """Yield the packets of a datagram; raise `MalformedNetlink` if it is invalid."""
     for notification in split_datagram(datagram):
         if notification.kind == _PACKET:
             parts = read_attributes(notification.body, GENERIC.size)
@@ -71,9 +82,11 @@ def replace(queue: int, packet: QueuedPacket, data: bytes) -> Message:
     return _verdict(queue, packet, NF_REPEAT, attribute(_PAYLOAD, data))
 
 
-def _verdict(queue: int, packet: QueuedPacket, verdict: int, more: bytes = b"") -> Message:
+def _verdict(queue: int, packet: QueuedPacket, verdict: int, extra_attributes: bytes = b"") -> Message:
     return Message(
         _VERDICT,
         NLM_F_REQUEST,
-        GENERIC.pack(0, 0, queue) + attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.ident) + more,
+        GENERIC.pack(0, 0, queue)
+        + attribute(_VERDICT_HEADER, _U32.pack(verdict) + packet.packet_id)
+        + extra_attributes,
     )

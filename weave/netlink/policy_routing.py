@@ -6,7 +6,11 @@ from weave.netlink import constants as nl
 from weave.netlink.codec import Message
 from weave.netlink.messages import LINK, ROUTE
 
-_FRA_IIFNAME, _FRA_PRIORITY, _FRA_FWMARK, _FRA_TABLE, _FRA_FWMASK = 3, 6, 10, 15, 16
+_FRA_IIFNAME = 3
+_FRA_PRIORITY = 6
+_FRA_FWMARK = 10
+_FRA_TABLE = 15
+_FRA_FWMASK = 16
 _TO_TABLE = 1
 _IPV4_DEVCONF_SRC_VMARK = 24
 _FAMILY = {4: nl.AF_INET, 6: nl.AF_INET6}

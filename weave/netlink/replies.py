@@ -1,4 +1,4 @@
-"""Decode the kernel's replies. No I/O; the only error is `GarbledNetlink`."""
+"""Decode the kernel's replies. No I/O; the only error is `MalformedNetlink`."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -9,9 +9,9 @@ from typing import NamedTuple
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.netlink.codec import (
     NOTHING,
-    GarbledNetlink,
+    MalformedNetlink,
     read_attributes,
-    read_fixed,
+    read_header,
     read_list,
     read_mac,
     read_text,
@@ -118,7 +118,7 @@ class Address:
 
 
 @dataclass(frozen=True, slots=True)
-class Forward:
+class FdbEntry:
     """A forwarding database (FDB) entry of a bridge or of a VXLAN device. Only VXLAN entries have a `vtep`."""
 
     device: int
@@ -140,7 +140,7 @@ class Neighbour:
     protocol: int
 
 
-class Entry(NamedTuple):
+class RawNeighbour(NamedTuple):
     """An FDB or neighbour entry with undecoded addresses."""
 
     device: int
@@ -168,7 +168,7 @@ class KernelRoute:
 
 
 @dataclass(frozen=True, slots=True)
-class Groups:
+class MulticastGroups:
     """The multicast groups of one bridge."""
 
     bridge: int
@@ -180,37 +180,37 @@ class Groups:
 
 def read_link(body: bytes) -> NetworkDevice:
     """Read an RTM_NEWLINK."""
-    _, _, index, flags, _ = read_fixed(LINK, body)
-    found = read_attributes(body, LINK.size)
-    info = _nest(found.get(IFLA_LINKINFO))
-    namespace = found.get(IFLA_LINK_NETNSID)
+    _, _, index, flags, _ = read_header(LINK, body)
+    attributes = read_attributes(body, LINK.size)
+    info = _nest(attributes.get(IFLA_LINKINFO))
+    namespace = attributes.get(IFLA_LINK_NETNSID)
     return NetworkDevice(
         index=index,
-        name=read_text(found.get(IFLA_IFNAME)),
+        name=read_text(attributes.get(IFLA_IFNAME)),
         kind=read_text(info.get(IFLA_INFO_KIND)),
         is_up=bool(flags & IFF_UP),
         is_loopback=bool(flags & IFF_LOOPBACK),
-        mtu=read_u32(found.get(IFLA_MTU)),
-        mac=read_mac(found.get(IFLA_ADDRESS)),
-        master=read_u32(found.get(IFLA_MASTER)),
-        peer=read_u32(found.get(IFLA_LINK)),
+        mtu=read_u32(attributes.get(IFLA_MTU)),
+        mac=read_mac(attributes.get(IFLA_ADDRESS)),
+        master=read_u32(attributes.get(IFLA_MASTER)),
+        peer=read_u32(attributes.get(IFLA_LINK)),
         peer_namespace=None if namespace is None else read_u32(namespace),
-        alias=read_text(found.get(IFLA_IFALIAS)),
-        address_mode=_address_mode(found.get(IFLA_AF_SPEC)),
+        alias=read_text(attributes.get(IFLA_IFALIAS)),
+        address_mode=_address_mode(attributes.get(IFLA_AF_SPEC)),
         data=_nest(info.get(IFLA_INFO_DATA)),
         port=_nest(info.get(IFLA_INFO_SLAVE_DATA)),
-        group=read_u32(found.get(IFLA_GROUP)),
+        group=read_u32(attributes.get(IFLA_GROUP)),
         has_carrier=bool(flags & IFF_LOWER_UP),
         has_arp=not flags & IFF_NOARP,
-        carrier_losses=read_u32(found.get(IFLA_CARRIER_DOWN_COUNT)),
+        carrier_losses=read_u32(attributes.get(IFLA_CARRIER_DOWN_COUNT)),
     )
 
 
 def read_address(body: bytes) -> Address | None:
     """Read an RTM_NEWADDR; None for an unknown address family."""
-    family, prefix, flags, scope, index = read_fixed(ADDRESS, body)
-    found = read_attributes(body, ADDRESS.size)
-    ip = _ip(family, found.get(IFA_LOCAL, found.get(IFA_ADDRESS)))
+    family, prefix, flags, scope, index = read_header(ADDRESS, body)
+    attributes = read_attributes(body, ADDRESS.size)
+    ip = _ip(family, attributes.get(IFA_LOCAL, attributes.get(IFA_ADDRESS)))
     if ip is None:
         return None
     try:
@@ -221,75 +221,77 @@ def read_address(body: bytes) -> Address | None:
         )
         return Address(index, _interface(ip, prefix), scope, is_vip, flags)
     except ValueError as exc:
-        raise GarbledNetlink(f"invalid prefix length {prefix} for address {ip}") from exc
+        raise MalformedNetlink(f"invalid prefix length {prefix} for address {ip}") from exc
 
 
-def read_forward(body: bytes) -> Forward:
+def read_fdb_entry(body: bytes) -> FdbEntry:
     """Read an RTM_NEWNEIGH of the bridge family."""
-    _, device, state, flags, _ = read_fixed(NEIGHBOUR, body)
-    found = read_attributes(body, NEIGHBOUR.size)
-    vtep = found.get(NDA_DST)
+    _, device, state, flags, _ = read_header(NEIGHBOUR, body)
+    attributes = read_attributes(body, NEIGHBOUR.size)
+    vtep = attributes.get(NDA_DST)
     family = AF_INET if vtep is not None and len(vtep) == 4 else AF_INET6
-    return Forward(device, read_mac(found.get(NDA_LLADDR)), _ip(family, vtep), NDA_MASTER in found, flags, state)
+    return FdbEntry(
+        device, read_mac(attributes.get(NDA_LLADDR)), _ip(family, vtep), NDA_MASTER in attributes, flags, state
+    )
 
 
-def read_entry(body: bytes) -> Entry:
+def read_raw_neighbour(body: bytes) -> RawNeighbour:
     """Parse a neighbour message without decoding its addresses, which keeps large dumps fast."""
-    _, device, state, flags, _ = read_fixed(NEIGHBOUR, body)
-    found = read_attributes(body, NEIGHBOUR.size)
-    protocol = found.get(NDA_PROTOCOL)
-    return Entry(
+    _, device, state, flags, _ = read_header(NEIGHBOUR, body)
+    attributes = read_attributes(body, NEIGHBOUR.size)
+    protocol = attributes.get(NDA_PROTOCOL)
+    return RawNeighbour(
         device,
         state,
         flags,
-        found.get(NDA_LLADDR, b""),
-        found.get(NDA_DST),
-        NDA_MASTER in found,
+        attributes.get(NDA_LLADDR, b""),
+        attributes.get(NDA_DST),
+        NDA_MASTER in attributes,
         protocol[0] if protocol else 0,
     )
 
 
 def read_neighbour(body: bytes) -> Neighbour | None:
     """Decode an IPv4 or IPv6 RTM_NEWNEIGH message; None for other address families."""
-    family, device, state, _, _ = read_fixed(NEIGHBOUR, body)
-    found = read_attributes(body, NEIGHBOUR.size)
-    address = _ip(family, found.get(NDA_DST))
-    protocol = found.get(NDA_PROTOCOL, b"\0")
+    family, device, state, _, _ = read_header(NEIGHBOUR, body)
+    attributes = read_attributes(body, NEIGHBOUR.size)
+    address = _ip(family, attributes.get(NDA_DST))
+    protocol = attributes.get(NDA_PROTOCOL, b"\0")
     if address is None or not protocol:
         return None
-    return Neighbour(device, address, read_mac(found.get(NDA_LLADDR)), state, protocol[0])
+    return Neighbour(device, address, read_mac(attributes.get(NDA_LLADDR)), state, protocol[0])
 
 
 def read_route(body: bytes) -> KernelRoute | None:
     """Read an RTM_NEWROUTE; None for an unknown address family."""
-    family, prefix, _, _, table, _, _, _, _ = read_fixed(ROUTE, body)
-    found = read_attributes(body, ROUTE.size)
+    family, prefix, _, _, table, _, _, _, _ = read_header(ROUTE, body)
+    attributes = read_attributes(body, ROUTE.size)
     zero = bytes(4 if family == AF_INET else 16)
-    start = _ip(family, found.get(RTA_DST, zero))
+    start = _ip(family, attributes.get(RTA_DST, zero))
     if start is None:
         return None
     try:
         destination = _network(start, prefix)
     except ValueError as exc:
-        raise GarbledNetlink(f"invalid prefix length {prefix} in route to {start}") from exc
+        raise MalformedNetlink(f"invalid prefix length {prefix} in route to {start}") from exc
     return KernelRoute(
-        read_u32(found.get(RTA_TABLE), table),
+        read_u32(attributes.get(RTA_TABLE), table),
         destination,
-        _ip(family, found.get(RTA_GATEWAY)),
-        read_u32(found.get(RTA_OIF)),
-        read_u32(_nest(found.get(RTA_METRICS)).get(RTAX_MTU)),
-        _ip(family, found.get(RTA_PREFSRC)),
+        _ip(family, attributes.get(RTA_GATEWAY)),
+        read_u32(attributes.get(RTA_OIF)),
+        read_u32(_nest(attributes.get(RTA_METRICS)).get(RTAX_MTU)),
+        _ip(family, attributes.get(RTA_PREFSRC)),
     )
 
 
-def read_groups(body: bytes) -> Groups:
+def read_groups(body: bytes) -> MulticastGroups:
     """Decode a bridge's multicast groups from an RTM_GETMDB reply or an MDB notification; skip non-IP groups."""
-    _, bridge = read_fixed(BRIDGE_PORT, body)
-    found = read_attributes(body, BRIDGE_PORT.size)
-    entries = [item for group in read_list(found.get(MDBA_MDB, b"")) for item in read_list(group)]
+    _, bridge = read_header(BRIDGE_PORT, body)
+    attributes = read_attributes(body, BRIDGE_PORT.size)
+    entries = [entry for group in read_list(attributes.get(MDBA_MDB, b"")) for entry in read_list(group)]
     members = [(port, group) for port, group in map(_member, entries) if group is not None]
-    routers = [read_fixed(_U32, item)[0] for item in read_list(found.get(MDBA_ROUTER, b""))]
-    return Groups(bridge, tuple(members), tuple(routers))
+    routers = [read_header(_U32, router)[0] for router in read_list(attributes.get(MDBA_ROUTER, b""))]
+    return MulticastGroups(bridge, tuple(members), tuple(routers))
 
 
 def _member(entry: bytes) -> tuple[int, IPAddress | None]:
@@ -297,9 +299,9 @@ def _member(entry: bytes) -> tuple[int, IPAddress | None]:
 
     The layout is: port u32, state u8, flags u8, VLAN u16, address (16 bytes), EtherType u16 (big-endian).
     """
-    (port,) = read_fixed(_U32, entry)
+    (port,) = read_header(_U32, entry)
     if len(entry) < _MEMBER_BYTES:
-        raise GarbledNetlink(f"truncated bridge MDB entry: {len(entry)} bytes, expected {_MEMBER_BYTES}")
+        raise MalformedNetlink(f"truncated bridge MDB entry: {len(entry)} bytes, expected {_MEMBER_BYTES}")
     protocol = int.from_bytes(entry[24:26])
     if protocol == ETH_P_IP:
         return port, IPv4Address(entry[8:12])

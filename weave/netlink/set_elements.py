@@ -26,7 +26,7 @@ from weave.netlink.nftables import (
 NFTA_SET_ELEM_EXPR = 7
 
 
-class Counted(NamedTuple):
+class CountedElement(NamedTuple):
     """An element of an nftables set, with its packet and byte counters."""
 
     key: bytes
@@ -37,8 +37,8 @@ class Counted(NamedTuple):
 
 def read_map(body: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Decode one reply to `dump_elements` into (key, value) pairs. Only map elements have a non-empty value."""
-    for item in read_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
-        element = read_attributes(item)
+    for encoded in read_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
+        element = read_attributes(encoded)
         key, value = (
             read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")
             for kind in (NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA)
@@ -52,15 +52,15 @@ def dump_elements(family: int, table: str, name: str) -> Message:
     return Message(NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETSETELEM, 0, body)
 
 
-def read_elements(body: bytes) -> Iterator[Counted]:
+def read_elements(body: bytes) -> Iterator[CountedElement]:
     """Decode one reply to `dump_elements`. An element without a counter reports a count of 0."""
-    found = read_attributes(body, GENERIC.size)
-    for item in read_list(found.get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
-        element = read_attributes(item)
+    attributes = read_attributes(body, GENERIC.size)
+    for encoded in read_list(attributes.get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
+        element = read_attributes(encoded)
         key = read_attributes(element.get(NFTA_SET_ELEM_KEY, b"")).get(NFTA_DATA_VALUE, b"")
         expression = read_attributes(element.get(NFTA_SET_ELEM_EXPR, b""))
         counter = read_attributes(expression.get(NFTA_EXPR_DATA, b""))
-        yield Counted(
+        yield CountedElement(
             key,
             int.from_bytes(counter.get(NFTA_COUNTER_PACKETS, b"")),
             int.from_bytes(counter.get(NFTA_COUNTER_BYTES, b"")),

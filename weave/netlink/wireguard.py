@@ -12,7 +12,7 @@ from struct import Struct
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.netlink import codec
-from weave.netlink.codec import GarbledNetlink, Message, read_attributes, read_list, read_text
+from weave.netlink.codec import MalformedNetlink, Message, read_attributes, read_list, read_text
 from weave.netlink.constants import AF_INET, AF_INET6
 from weave.netlink.generic import GENERIC
 
@@ -57,14 +57,14 @@ class WireGuardPeer:
     public_key: bytes
     preshared_key: bytes = field(repr=False, default=bytes(KEY_BYTES))
     endpoint: tuple[IPAddress, int] | None = None
-    allowed: frozenset[IPNetwork] = frozenset()
+    allowed_ips: frozenset[IPNetwork] = frozenset()
     keepalive_s: int = 0
     """Interval of keepalives; 0 for none."""
     last_handshake_s: int = 0
     """The wall-clock time of the last handshake; 0 if there was no handshake."""
-    received: int = 0
+    received_bytes: int = 0
     """Bytes."""
-    sent: int = 0
+    sent_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,7 @@ def _set(family: int, name: str, *attributes: bytes) -> Message:
 
 
 def _peer(peer: WireGuardPeer) -> bytes:
-    allowed = sorted(peer.allowed, key=lambda net: (net.version, net))
+    allowed = sorted(peer.allowed_ips, key=lambda net: (net.version, net))
     endpoint = b"" if peer.endpoint is None else codec.attribute(WGPEER_A_ENDPOINT, _socket_address(*peer.endpoint))
     return b"".join(
         (
@@ -132,13 +132,13 @@ def _peer(peer: WireGuardPeer) -> bytes:
             endpoint,
             codec.u16(WGPEER_A_KEEPALIVE, peer.keepalive_s),
             codec.nested(
-                WGPEER_A_ALLOWEDIPS, *(codec.nested(index, _allowed(net)) for index, net in enumerate(allowed))
+                WGPEER_A_ALLOWEDIPS, *(codec.nested(index, _allowed_ip(net)) for index, net in enumerate(allowed))
             ),
         )
     )
 
 
-def _allowed(network: IPNetwork) -> bytes:
+def _allowed_ip(network: IPNetwork) -> bytes:
     return b"".join(
         (
             codec.u16(WGALLOWEDIP_A_FAMILY, AF_INET if network.version == 4 else AF_INET6),
@@ -156,59 +156,60 @@ def _socket_address(address: IPAddress, port: int) -> bytes:
 
 def read_device(body: bytes) -> WireGuardDevice:
     """Decode one reply to `get_device`, which may contain only some of the device's peers."""
-    codec.read_fixed(GENERIC, body)
-    found = read_attributes(body, GENERIC.size)
-    key = found.get(WGDEVICE_A_PRIVATE_KEY, b"")
+    codec.read_header(GENERIC, body)
+    attributes = read_attributes(body, GENERIC.size)
+    key = attributes.get(WGDEVICE_A_PRIVATE_KEY, b"")
     if len(key) not in (0, KEY_BYTES):
-        raise GarbledNetlink(f"invalid WireGuard private key: {len(key)} bytes, expected {KEY_BYTES}")
+        raise MalformedNetlink(f"invalid WireGuard private key: {len(key)} bytes, expected {KEY_BYTES}")
     return WireGuardDevice(
-        read_text(found.get(WGDEVICE_A_IFNAME)),
+        read_text(attributes.get(WGDEVICE_A_IFNAME)),
         b"" if key == bytes(KEY_BYTES) else key,
-        _number(_U16, found.get(WGDEVICE_A_LISTEN_PORT)),
-        tuple(_read_peer(item) for item in read_list(found.get(WGDEVICE_A_PEERS, b""))),
+        _number(_U16, attributes.get(WGDEVICE_A_LISTEN_PORT)),
+        tuple(_read_peer(peer) for peer in read_list(attributes.get(WGDEVICE_A_PEERS, b""))),
     )
 
 
-def merge_devices(pieces: Iterable[WireGuardDevice]) -> WireGuardDevice | None:
+def merge_devices(partial_devices: Iterable[WireGuardDevice]) -> WireGuardDevice | None:
     """Merge the replies of a dump into one device with all its peers; None if there are no replies."""
     whole: WireGuardDevice | None = None
     peers: dict[bytes, WireGuardPeer] = {}
-    for piece in pieces:
+    for piece in partial_devices:
         whole = whole or piece
         for peer in piece.peers:
             known = peers.setdefault(peer.public_key, peer)
             if known is not peer:  # more addresses of the last peer
-                peers[peer.public_key] = replace(known, allowed=known.allowed | peer.allowed)
+                peers[peer.public_key] = replace(known, allowed_ips=known.allowed_ips | peer.allowed_ips)
     return None if whole is None else replace(whole, peers=tuple(peers.values()))
 
 
 def _read_peer(payload: bytes) -> WireGuardPeer:
-    found = read_attributes(payload)
-    key = found.get(WGPEER_A_PUBLIC_KEY, b"")
-    preshared = found.get(WGPEER_A_PRESHARED_KEY, bytes(KEY_BYTES))
+    attributes = read_attributes(payload)
+    key = attributes.get(WGPEER_A_PUBLIC_KEY, b"")
+    preshared = attributes.get(WGPEER_A_PRESHARED_KEY, bytes(KEY_BYTES))
     if len(key) != KEY_BYTES or len(preshared) != KEY_BYTES:
-        raise GarbledNetlink("WireGuard peer has a key that is not 32 bytes long")
+        raise MalformedNetlink("WireGuard peer has a key that is not 32 bytes long")
     return WireGuardPeer(
         key,
         preshared,
-        _read_socket_address(found.get(WGPEER_A_ENDPOINT)),
-        frozenset(_read_allowed(item) for item in read_list(found.get(WGPEER_A_ALLOWEDIPS, b""))),
-        _number(_U16, found.get(WGPEER_A_KEEPALIVE)),
-        _number(_TIMESPEC, found.get(WGPEER_A_LAST_HANDSHAKE_TIME)),
-        _number(_U64, found.get(WGPEER_A_RX_BYTES)),
-        _number(_U64, found.get(WGPEER_A_TX_BYTES)),
+        _read_socket_address(attributes.get(WGPEER_A_ENDPOINT)),
+        frozenset(_read_allowed_ip(allowed_ip) for allowed_ip in read_list(attributes.get(WGPEER_A_ALLOWEDIPS, b""))),
+        _number(_U16, attributes.get(WGPEER_A_KEEPALIVE)),
+        _number(_TIMESPEC, attributes.get(WGPEER_A_LAST_HANDSHAKE_TIME)),
+        _number(_U64, attributes.get(WGPEER_A_RX_BYTES)),
+        _number(_U64, attributes.get(WGPEER_A_TX_BYTES)),
     )
 
 
-def _read_allowed(payload: bytes) -> IPNetwork:
-    found = read_attributes(payload)
-    address, mask = found.get(WGALLOWEDIP_A_IPADDR, b""), found.get(WGALLOWEDIP_A_CIDR_MASK, b"")
+def _read_allowed_ip(payload: bytes) -> IPNetwork:
+    attributes = read_attributes(payload)
+    address = attributes.get(WGALLOWEDIP_A_IPADDR, b"")
+    mask = attributes.get(WGALLOWEDIP_A_CIDR_MASK, b"")
     if len(address) not in (4, 16) or len(mask) != 1 or mask[0] > 8 * len(address):
-        raise GarbledNetlink("WireGuard peer has an invalid address")
+        raise MalformedNetlink("WireGuard peer has an invalid address")
     try:
         return ip_network((address, mask[0]))
     except ValueError as exc:
-        raise GarbledNetlink(f"invalid prefix length {mask[0]} in WireGuard allowed IPs") from exc
+        raise MalformedNetlink(f"invalid prefix length {mask[0]} in WireGuard allowed IPs") from exc
 
 
 def _read_socket_address(payload: bytes | None) -> tuple[IPAddress, int] | None:
@@ -220,12 +221,12 @@ def _read_socket_address(payload: bytes | None) -> tuple[IPAddress, int] | None:
     if len(payload) == _ENDPOINT6.size:
         _, port, _, address, _ = _ENDPOINT6.unpack(payload)
         return IPv6Address(address), int.from_bytes(port)
-    raise GarbledNetlink(f"invalid WireGuard endpoint: {len(payload)} bytes, not an IPv4 or IPv6 sockaddr")
+    raise MalformedNetlink(f"invalid WireGuard endpoint: {len(payload)} bytes, not an IPv4 or IPv6 sockaddr")
 
 
 def _number(layout: Struct, payload: bytes | None) -> int:
     if payload is None:
         return 0
     if len(payload) != layout.size:
-        raise GarbledNetlink(f"invalid WireGuard integer attribute: {len(payload)} bytes, expected {layout.size}")
+        raise MalformedNetlink(f"invalid WireGuard integer attribute: {len(payload)} bytes, expected {layout.size}")
     return int(layout.unpack(payload)[0])

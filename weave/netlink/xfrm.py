@@ -12,7 +12,7 @@ from struct import Struct
 
 from weave.addresses import IPAddress
 from weave.netlink import codec
-from weave.netlink.codec import GarbledNetlink, Message, read_attributes
+from weave.netlink.codec import MalformedNetlink, Message, read_attributes
 from weave.netlink.constants import AF_INET, AF_INET6, IPPROTO_ESP, IPPROTO_UDP, NLM_F_CREATE, NLM_F_EXCL
 
 XFRM_MSG_NEWSA = 0x10
@@ -31,7 +31,8 @@ XFRMNLGRP_ACQUIRE = 1
 XFRMNLGRP_EXPIRE = 2
 XFRM_MODE_TRANSPORT = 0
 XFRM_STATE_ESN = 128
-XFRM_POLICY_IN, XFRM_POLICY_OUT = 0, 1
+XFRM_POLICY_IN = 0
+XFRM_POLICY_OUT = 1
 CIPHER = b"rfc4106(gcm(aes))"
 KEY_BYTES = 36
 TAG_BITS = 128
@@ -110,7 +111,7 @@ class PolicyState:
 
 
 @dataclass(frozen=True, slots=True)
-class Expired:
+class SaExpired:
     """An XFRM notification that an IPsec SA has reached its soft lifetime (it expires soon) or its hard lifetime."""
 
     source: IPAddress
@@ -120,7 +121,7 @@ class Expired:
 
 
 @dataclass(frozen=True, slots=True)
-class Acquire:
+class SaAcquire:
     """The kernel has a packet without a matching IPsec SA."""
 
     source: IPAddress
@@ -251,19 +252,19 @@ def read_policy(body: bytes) -> PolicyState | None:
     )
 
 
-def read_expire(body: bytes) -> Expired:
+def read_expire(body: bytes) -> SaExpired:
     """Read an XFRM_MSG_EXPIRE."""
     _require(body, EXPIRE_BYTES)
     source, destination, spi = _read_state(body)
-    return Expired(source, destination, spi, bool(body[STATE_BYTES]))
+    return SaExpired(source, destination, spi, bool(body[STATE_BYTES]))
 
 
-def read_acquire(body: bytes) -> Acquire:
+def read_acquire(body: bytes) -> SaAcquire:
     """Read an XFRM_MSG_ACQUIRE."""
     _require(body, ACQUIRE_BYTES)
     offset = _ID.size + _ADDRESS_BYTES
     destination, source, _, _, _, _, family, *_ = _SELECTOR.unpack_from(body, offset)
-    return Acquire(_address(family, source), _address(family, destination))
+    return SaAcquire(_address(family, source), _address(family, destination))
 
 
 def _read_state(body: bytes) -> tuple[IPAddress, IPAddress, int]:
@@ -279,9 +280,9 @@ def _address(family: int, packed: bytes) -> IPAddress:
         return IPv4Address(packed[:4])
     if family == AF_INET6:
         return IPv6Address(packed)
-    raise GarbledNetlink(f"invalid XFRM message: unknown address family {family}")
+    raise MalformedNetlink(f"invalid XFRM message: unknown address family {family}")
 
 
 def _require(body: bytes, size: int) -> None:
     if len(body) < size:
-        raise GarbledNetlink(f"truncated XFRM message: {len(body)} bytes, expected at least {size}")
+        raise MalformedNetlink(f"truncated XFRM message: {len(body)} bytes, expected at least {size}")

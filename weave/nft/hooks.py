@@ -272,5 +272,8 @@ def tables(*owners: Owner) -> list[TableName]:
 def priority_of(table: TableName, chain: str) -> int:
     """Return the priority of one of weave's base chains."""
     return next(
-        item.priority for items in BASE_CHAINS.values() for item in items if (item.table, item.chain) == (table, chain)
+        base_chain.priority
+        for items in BASE_CHAINS.values()
+        for base_chain in items
+        if (base_chain.table, base_chain.chain) == (table, chain)
     )

@@ -31,7 +31,7 @@ from weave.netlink.set_elements import dump_elements, read_map
 from weave.nft import runner as nft
 from weave.nft.hooks import TableName
 from weave.nft.presence import FAMILIES, has_table
-from weave.nft.table import REVISION, NftSet, Outline, Table, Updates, has_elements, listed_elements
+from weave.nft.table import REVISION, NftSet, Table, TableSchema, UpdateMethod, has_elements, listed_elements
 
 BATCH_S = 0.05
 """The minimum interval between two reads of notifications, so that a burst of changes costs few wake-ups."""
@@ -45,7 +45,7 @@ Watcher = Callable[[Sequence[KernelReply] | None], None]
 _shared: trio.lowlevel.RunVar["Nftables | None"] = trio.lowlevel.RunVar("nftables", default=None)
 
 
-class Enter(Protocol):
+class NamespaceRunner(Protocol):
     """Calls a function in a network namespace."""
 
     def __call__(self, function: Callable[[], T], /) -> T:
@@ -58,29 +58,29 @@ def _call(function: Callable[[], T], /) -> T:
 
 def host_nftables() -> "Nftables":
     """Return the `Nftables` client for this process's network namespace. All tasks of the event loop share it."""
-    if (found := _shared.get()) is None:
-        _shared.set(found := Nftables())
-    return found
+    if (nftables := _shared.get()) is None:
+        _shared.set(nftables := Nftables())
+    return nftables
 
 
 class Nftables:
     """Owns the netfilter sockets of one network namespace. The sockets are open only while they are in use."""
 
-    def __init__(self, namespace: int | None = None, enter: Enter = _call) -> None:
+    def __init__(self, namespace: int | None = None, run_in_namespace: NamespaceRunner = _call) -> None:
         """Create the client; by default, for the network namespace of this process.
 
-        For another network namespace, pass its file descriptor, and an `enter` callback that runs a function in that
-        namespace.
+        For another network namespace, pass its file descriptor, and an `run_in_namespace` callback that runs a function
+        in that namespace.
         """
         self.namespace = namespace
-        self._enter = enter
+        self._run_in_namespace = run_in_namespace
         self._netlink: Netlink | None = None
         self._listener: socket.socket | None = None
         self._users = 0
         self._sockets = ExitStack()
         self._watchers: list[Watcher] = []
         self._reader = trio.Lock()
-        self._ports: list[int] = []
+        self._own_ports: list[int] = []
         """The netlink ports whose changes are not foreign."""
         self._generation: int | None = None
         """The ruleset generation after the latest large change of this process, if no other change came before it."""
@@ -89,8 +89,8 @@ class Nftables:
     def connected(self) -> Iterator[Netlink]:
         """Keep the request socket open during the `with` block, because closing it can block for milliseconds."""
         if self._netlink is None:
-            self._netlink = self._sockets.enter_context(self._enter(partial(Netlink, NETLINK_NETFILTER)))
-            self._ports = [self._netlink.port]
+            self._netlink = self._sockets.enter_context(self._run_in_namespace(partial(Netlink, NETLINK_NETFILTER)))
+            self._own_ports = [self._netlink.port]
         self._users += 1
         try:
             yield self._netlink
@@ -105,7 +105,7 @@ class Nftables:
         """Subscribe `watcher` to nftables changes by other programs. `dispatch` or `poll` delivers the changes."""
         with self.connected():
             if self._listener is None:
-                self._listener = self._enter(partial(listen, NETLINK_NETFILTER, (NFNLGRP_NFTABLES,)))
+                self._listener = self._run_in_namespace(partial(listen, NETLINK_NETFILTER, (NFNLGRP_NFTABLES,)))
             self._watchers.append(watcher)
             try:
                 yield
@@ -130,7 +130,11 @@ class Nftables:
         received = receive_notifications(self._listener)
         if received is None and self._generation == self._read_generation():
             return  # only the notifications of this process's own change were lost
-        foreign = None if received is None else [item for item in received if item.port not in self._ports]
+        foreign = (
+            None
+            if received is None
+            else [notification for notification in received if notification.port not in self._own_ports]
+        )
         for watcher in dict.fromkeys(self._watchers) if foreign != [] else ():
             watcher(foreign)
 
@@ -140,14 +144,14 @@ class Nftables:
 
         def started(pid: int) -> None:
             pids.append(pid)
-            self._ports.append(pid)
+            self._own_ports.append(pid)
 
         with self.connected():
             try:
                 with self._large_change():
-                    await nft.load(text, self.namespace, purpose, advice, started=started)
+                    await nft.load(text, self.namespace, purpose, advice, on_started=started)
             finally:
-                self._ports = [port for port in self._ports if port not in pids]
+                self._own_ports = [port for port in self._own_ports if port not in pids]
 
     def transact(self, messages: Sequence[Message], purpose: str) -> None:
         """Run one nftables transaction over netlink (0.1 ms, compared with 20 ms for `nft`)."""
@@ -156,15 +160,16 @@ class Nftables:
                 stack.enter_context(self._large_change())
             netlink.transact(messages, purpose)
 
-    def outline(self, table: TableName) -> Outline | None:
+    def table_schema(self, table: TableName) -> TableSchema | None:
         """Read a table's set names, rule count per chain and stored `Table.digest`; None if the table is missing."""
-        family, purpose = FAMILIES[table.family], f"read the nftables table {table}"
+        family = FAMILIES[table.family]
+        purpose = f"read the nftables table {table}"
         with self.connected() as netlink:
             if not has_table(netlink, table):
                 return None
             rules = self.rules(table)
             sets = frozenset(map(read_set_name, _dump(netlink, dump_sets(family, table.name), purpose)))
-        return Outline(
+        return TableSchema(
             frozenset(name for name in sets if not name.startswith("__")),  # "__set0" is anonymous
             Counter(rule.chain for rule in rules),
             next((rule.comment for rule in rules if rule.chain == REVISION), ""),
@@ -180,16 +185,16 @@ class Nftables:
                 )
             ]
 
-    def counted(self, table: TableName) -> int:
+    def packet_count(self, table: TableName) -> int:
         """Return the sum of the packet counters in the rules of a table."""
         return sum(rule.packets for rule in self.rules(table))
 
-    async def is_filled(self, table: Table) -> bool:
+    async def has_elements(self, table: Table) -> bool:
         """Return whether the kernel's sets have exactly the elements that `table` defines.
 
         Return False without checking if `table` has a dynamic set, because listing such a set may take seconds.
         """
-        if any(item.updates is Updates.DYNAMIC for item in table.sets):
+        if any(nft_set.update_method is UpdateMethod.DYNAMIC for nft_set in table.sets):
             return False  # listing dynamic sets may take seconds
         name = table.name
         return not table.sets or has_elements(
@@ -210,11 +215,11 @@ class Nftables:
             )
         return [element for body in bodies for element in read_map(body)]
 
-    async def elements(self, table: TableName, item: NftSet, name: str) -> list[str]:
-        """Return the elements of the kernel's set or map `name`, in nft's syntax. `item` is its definition."""
+    async def elements(self, table: TableName, nft_set: NftSet, name: str) -> list[str]:
+        """Return the elements of the kernel's set or map `name`, in nft's syntax. `nft_set` is its definition."""
         if not self.keys(table, name):
             return []
-        return listed_elements(await nft.list_text([item.kind, table.family, table.name, name], self.namespace))
+        return listed_elements(await nft.list_text([nft_set.kind, table.family, table.name, name], self.namespace))
 
     @contextmanager
     def _large_change(self) -> Iterator[None]:

@@ -18,13 +18,22 @@ import trio
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.hooks import Hook
 from weave.logs import fields
-from weave.netlink.codec import GarbledNetlink, KernelReply, Message
+from weave.netlink.codec import KernelReply, MalformedNetlink, Message
 from weave.netlink.connection import NetlinkFailure
 from weave.netlink.nftables import STALE, changed_set, changed_table
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, host_nftables
 from weave.nft.presence import FAMILIES
-from weave.nft.table import Table, Updates, deletion, difference, dynamic_sources, element_command, refill, replacement
+from weave.nft.table import (
+    Table,
+    UpdateMethod,
+    deletion,
+    difference,
+    dynamic_sources,
+    element_command,
+    refill,
+    replacement,
+)
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.nft")
@@ -67,10 +76,13 @@ class ManagedTable:
         self._restored_first: list[Callable[[], Awaitable[None]]] = []
         self.changes = 0
         """The number of transactions so far."""
-        self._names, self._desired, self._advice, self._kernel = tuple(tables), desired, advice, kernel
+        self._names = tuple(tables)
+        self._desired = desired
+        self._advice = advice
+        self._kernel = kernel
         self._loaded: dict[TableName, Table | None] = {}
         """The state of each table in the kernel. A table that is not listed has an unknown state."""
-        self._damaged: set[TableName] = set()
+        self._drifted: set[TableName] = set()
         self._dynamic: set[tuple[TableName, str | None]] = set()
         self._must_verify = False
         self._replay: list[Sequence[Message]] | None = None
@@ -105,7 +117,7 @@ class ManagedTable:
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Detect table changes by other programs during the `with` block. Use this to call `apply` before `run`."""
-        with self.kernel.subscribed(self._notified):
+        with self.kernel.subscribed(self._on_notifications):
             self._must_verify = True
             yield
 
@@ -120,14 +132,14 @@ class ManagedTable:
         """Add or delete nftables set elements immediately, through netlink, without waiting for a reconcile.
 
         Update the desired state first, so that the `desired` callback already includes the change. Use this method for
-        sets in the modes `Updates.NETLINK` and `Updates.DYNAMIC`. In the mode `Updates.DECLARED`, only add elements
-        that the next reconcile would add anyway. If the table is missing or has an unexpected structure, the reconciler
-        reloads it.
+        sets in the modes `UpdateMethod.NETLINK` and `UpdateMethod.DYNAMIC`. In the mode `UpdateMethod.DECLARED`, only
+        add elements that the next reconcile would add anyway. If the table is missing or has an unexpected structure,
+        the reconciler reloads it.
         """
         if self._replay is not None:
             self._replay.append(transaction)
         try:
-            self.kernel.transact(transaction, f"change elements of the nftables table {self._listed}")
+            self.kernel.transact(transaction, f"change elements of the nftables table {self._table_names}")
             self.changes += 1
         except NetlinkFailure as exc:
             if self._replay is None:
@@ -138,14 +150,18 @@ class ManagedTable:
                 raise
 
     @property
-    def _listed(self) -> str:
+    def _table_names(self) -> str:
         return " and ".join(map(str, self._names))
 
-    def _notified(self, notifications: Sequence[KernelReply] | None) -> None:
+    def _on_notifications(self, notifications: Sequence[KernelReply] | None) -> None:
         try:
-            changes = {(item.body[:1], changed_table(item), changed_set(item)) for item in notifications or ()}
-        except GarbledNetlink:
-            notifications, changes = None, set()
+            changes = {
+                (notification.body[:1], changed_table(notification), changed_set(notification))
+                for notification in notifications or ()
+            }
+        except MalformedNetlink:
+            notifications = None
+            changes = set()
         self._must_verify |= notifications is None
         for name in self._names:
             if any(
@@ -153,15 +169,15 @@ class ManagedTable:
                 and (name, set_name) not in self._dynamic
                 for family, changed, set_name in changes
             ):
-                self._damaged.add(name)
-        if self._damaged:
+                self._drifted.add(name)
+        if self._drifted:
             self.on_diverged()
-        if self._damaged or self._must_verify:
+        if self._drifted or self._must_verify:
             self.reconciler.trigger_at(trio.current_time() + REPAIR_DELAY_S)
 
     async def _reconcile(self) -> None:
         self.kernel.poll()
-        for restore in self._restored_first if self._damaged else ():
+        for restore in self._restored_first if self._drifted else ():
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await restore()
         described = self._desired()
@@ -169,32 +185,37 @@ class ManagedTable:
             return
         desired: Desired = dict.fromkeys(self._names) | {table.name: table for table in described}
         self._dynamic = {
-            (table.name, item.name)
+            (table.name, nft_set.name)
             for table in filter(None, desired.values())
-            for item in table.sets
-            if item.updates is Updates.DYNAMIC
+            for nft_set in table.sets
+            if nft_set.update_method is UpdateMethod.DYNAMIC
         }
         with self.kernel.connected():
-            damaged = self._take_damage(desired)
-            loaded, self._loaded, self._replay = self._loaded, {}, []  # unknown, should this pass fail or be cancelled
+            damaged = self._take_drifted(desired)
+            loaded = self._loaded
+            self._loaded = {}
+            self._replay = []  # unknown, should this pass fail or be cancelled
             try:
                 is_reloaded = await self._load(desired, loaded, damaged)
             except BaseException:
-                self._damaged |= damaged
+                self._drifted |= damaged
                 self.on_diverged()
                 raise
             finally:
-                replay, self._replay = self._replay, None
+                replay = self._replay
+                self._replay = None
             self._loaded = dict(desired)
             for transaction in replay if is_reloaded else ():
                 self.update_elements(transaction)
         self.on_applied()
 
-    def _take_damage(self, desired: Desired) -> set[TableName]:
+    def _take_drifted(self, desired: Desired) -> set[TableName]:
         """Report and return the tables that another program has changed since the last reconcile."""
         if self._must_verify:
-            self._damaged |= {name for name, table in self._loaded.items() if not self._is_intact(name, table, desired)}
-        damaged, self._damaged, self._must_verify = self._damaged, set(), False
+            self._drifted |= {name for name, table in self._loaded.items() if not self._is_intact(name, table, desired)}
+        damaged = self._drifted
+        self._drifted = set()
+        self._must_verify = False
         for name in sorted(damaged & self._loaded.keys()):
             if self._loaded[name] is not None:
                 log.warning("another program changed an nftables table; restoring it", extra=fields(table=name))
@@ -203,34 +224,42 @@ class ManagedTable:
 
     def _is_intact(self, name: TableName, loaded: Table | None, desired: Desired) -> bool:
         """Return whether a table in the kernel has the expected structure and set sizes."""
-        actual = self.kernel.outline(name)
+        actual = self.kernel.table_schema(name)
         if loaded is None or actual is None or not actual.matches(loaded):
             return loaded is None and actual is None
-        current = {item.name: item for item in (desired[name] or loaded).sets if item.updates is Updates.NETLINK}
-        for item in loaded.sets:
-            if item.updates is not Updates.DYNAMIC:
-                found, expected = len(self.kernel.keys(name, item.name)), len(current.get(item.name, item).elements)
-                if (expected and not found) if item.has_intervals else found != expected:
+        current = {
+            nft_set.name: nft_set
+            for nft_set in (desired[name] or loaded).sets
+            if nft_set.update_method is UpdateMethod.NETLINK
+        }
+        for nft_set in loaded.sets:
+            if nft_set.update_method is not UpdateMethod.DYNAMIC:
+                actual_count = len(self.kernel.keys(name, nft_set.name))
+                expected = len(current.get(nft_set.name, nft_set).elements)
+                if (expected and not actual_count) if nft_set.has_intervals else actual_count != expected:
                     return False
         return True
 
-    async def _load(self, desired: Desired, loaded: Desired, damaged: set[TableName]) -> bool:
+    async def _load(self, desired: Desired, loaded: Desired, drifted: set[TableName]) -> bool:
         """Bring the kernel's tables to the `desired` state: incrementally if possible, otherwise by replacing them.
 
         Return True if set elements may have been overwritten with those of `desired`, rather than updated one by one.
         """
-        text, is_refilled = "", False
+        text = ""
+        is_refilled = False
         for name, table in desired.items():
-            is_known = name in loaded and name not in damaged
+            is_known = name in loaded and name not in drifted
             old = loaded[name] if is_known else None
             if table is None:
-                text += "" if (is_known and old is None) or self.kernel.outline(name) is None else deletion(name)
+                text += "" if (is_known and old is None) or self.kernel.table_schema(name) is None else deletion(name)
             elif old is not None and old.structure == table.structure:
                 text += difference(old, table)
-            elif name not in damaged and (actual := self.kernel.outline(name)) and actual.matches(table):
-                text, is_refilled = text + ("" if await self.kernel.is_filled(table) else refill(table)), True
+            elif name not in drifted and (actual := self.kernel.table_schema(name)) and actual.matches(table):
+                text = text + ("" if await self.kernel.has_elements(table) else refill(table))
+                is_refilled = True
             else:
-                text, is_refilled = text + await self._replacement(table), True
+                text = text + await self._replacement(table)
+                is_refilled = True
         if not text:
             return False
         try:
@@ -241,17 +270,18 @@ class ManagedTable:
 
     async def _replacement(self, table: Table) -> str:
         """Return the commands that delete and recreate a table, and restore the elements of its dynamic sets."""
-        text, actual = replacement(table), self.kernel.outline(table.name)
-        for item, source in dynamic_sources(table, actual) if actual else ():
+        text = replacement(table)
+        actual = self.kernel.table_schema(table.name)
+        for nft_set, source in dynamic_sources(table, actual) if actual else ():
             try:
-                elements = await self.kernel.elements(table.name, item, source)
+                elements = await self.kernel.elements(table.name, nft_set, source)
             except EnvironmentFailure as exc:
                 log.warning(
                     "cannot preserve the connection state in an nftables set; open connections may be reset",
                     extra=fields(table=table.name, set=source, reason=exc),
                 )
             else:
-                text += element_command("add", table.name, item.name, elements)
+                text += element_command("add", table.name, nft_set.name, elements)
         return text
 
     async def _replace_all(self, desired: Desired, refused: str, failure: EnvironmentFailure) -> bool:
@@ -269,11 +299,11 @@ class ManagedTable:
             if text != copying:
                 log.warning(
                     "reloading an nftables table emptied its dynamic sets; open connections may be reset",
-                    extra=fields(table=self._listed, reason=failure),
+                    extra=fields(table=self._table_names, reason=failure),
                 )
             return True
         raise failure
 
     async def _run(self, text: str) -> None:
-        await self.kernel.load(text, f"load the nftables table {self._listed}", self._advice)
+        await self.kernel.load(text, f"load the nftables table {self._table_names}", self._advice)
         self.changes += 1

@@ -41,7 +41,7 @@ def require_nft(purpose: str, *, elsewhere: bool = False) -> None:
             )
 
 
-async def attempt(commands: Sequence[Json], namespace: int | None) -> str:
+async def try_commands(commands: Sequence[Json], namespace: int | None) -> str:
     """Run JSON commands as one transaction; return nft's error, or an empty string on success."""
     result = await _run(["-j", "-f", "-"], json.dumps({"nftables": commands}).encode(), namespace)
     return first_line(result.stderr) if result.returncode else ""
@@ -54,13 +54,13 @@ async def load(
     advice: str,
     *,
     deadline_s: float | None = None,
-    started: Callable[[int], None] = lambda _: None,
+    on_started: Callable[[int], None] = lambda _: None,
 ) -> None:
     """Run a transaction in nft's syntax atomically. `purpose` and `advice` are parts of the error message.
 
-    `started` is called with the process id of `nft`.
+    `on_started` is called with the process id of `nft`.
     """
-    result = await _run(["-f", "-"], text.encode(), namespace, deadline_s, started)
+    result = await _run(["-f", "-"], text.encode(), namespace, deadline_s, on_started)
     if result.returncode:
         if b"Operation not permitted" in result.stderr and is_in_user_namespace():
             advice = ROOTLESS_ADVICE
@@ -76,7 +76,7 @@ def is_in_user_namespace() -> bool:
         return False
 
 
-async def is_possible(text: str) -> bool:
+async def is_accepted(text: str) -> bool:
     """Return whether the kernel would accept a transaction, without running it."""
     try:
         return (await _run(["-c", "-f", "-"], text.encode(), None)).returncode == 0
@@ -84,19 +84,19 @@ async def is_possible(text: str) -> bool:
         return False
 
 
-async def remove(tables: Iterable[TableName], started: Callable[[int], None] = lambda _: None) -> None:
-    """Remove tables. Ignore missing ones. `started` is called with the process id of `nft`."""
+async def remove(tables: Iterable[TableName], on_started: Callable[[int], None] = lambda _: None) -> None:
+    """Remove tables. Ignore missing ones. `on_started` is called with the process id of `nft`."""
     # `add` makes `delete` succeed if the table is missing after all, because netlink failed or the table has just gone.
     lines = [f"add table {table}\ndelete table {table}\n" for table in tables if not _is_missing(table, None)]
     if lines:
-        await load("".join(lines), None, "delete weave's nftables tables", "try again", started=started)
+        await load("".join(lines), None, "delete weave's nftables tables", "try again", on_started=on_started)
 
 
-async def list_text(what: Sequence[str], namespace: int | None) -> str:
+async def list_text(arguments: Sequence[str], namespace: int | None) -> str:
     """Return the output of `nft list` with numeric protocols, so that /etc/protocols is not needed."""
-    result = await _run(["-n", "list", *what], b"", namespace)
+    result = await _run(["-n", "list", *arguments], b"", namespace)
     if result.returncode:
-        raise EnvironmentFailure(f"cannot list the nftables {' '.join(what)}: {first_line(result.stderr)}")
+        raise EnvironmentFailure(f"cannot list the nftables {' '.join(arguments)}: {first_line(result.stderr)}")
     return result.stdout.decode(errors="replace")
 
 
@@ -111,7 +111,7 @@ async def raw_listing(table: TableName, namespace: int | None) -> Mapping[str, o
     return None if _is_missing(table, namespace) else await _list(["table", table.family, table.name], namespace)
 
 
-async def outline(table: TableName) -> Mapping[str, object] | None:
+async def table_schema(table: TableName) -> Mapping[str, object] | None:
     """Return the output of `nft -j list table`, without the elements of sets and maps."""
     return await _list(["table", table.family, table.name], None, "-t")
 
@@ -125,12 +125,12 @@ async def raw_chain(table: TableName, chain: str, namespace: int | None) -> Mapp
 
 async def counters(table: TableName) -> Mapping[str, int]:
     """Return the packet count of each named counter in a table; empty if the table does not exist."""
-    found = await _list(["counters", "table", table.family, table.name], None) or {}
+    listing = await _list(["counters", "table", table.family, table.name], None) or {}
     try:
         return {
-            str(item["counter"]["name"]): int(item["counter"]["packets"])
-            for item in cast(Any, found.get("nftables", []))
-            if "counter" in item
+            str(entry["counter"]["name"]): int(entry["counter"]["packets"])
+            for entry in cast(Any, listing.get("nftables", []))
+            if "counter" in entry
         }
     except (KeyError, TypeError, ValueError) as exc:
         raise EnvironmentFailure(f"cannot read the counters of the nftables table {table}: {exc!r}; {ADVICE}") from exc
@@ -157,17 +157,17 @@ def _is_missing(table: TableName, namespace: int | None) -> bool:
         return False
 
 
-async def _list(what: Sequence[str], namespace: int | None, *options: str) -> Mapping[str, object] | None:
-    result = await _run([*options, "-j", "list", *what], b"", namespace)
+async def _list(arguments: Sequence[str], namespace: int | None, *options: str) -> Mapping[str, object] | None:
+    result = await _run([*options, "-j", "list", *arguments], b"", namespace)
     if result.returncode:
         if b"No such file or directory" in result.stderr:
             return None
-        raise EnvironmentFailure(f"cannot list the nftables {' '.join(what)}: {first_line(result.stderr)}")
+        raise EnvironmentFailure(f"cannot list the nftables {' '.join(arguments)}: {first_line(result.stderr)}")
     try:
-        found = json.loads(without_warnings(result.stdout.decode(errors="replace")))
+        listing = json.loads(without_warnings(result.stdout.decode(errors="replace")))
     except json.JSONDecodeError as exc:
         raise EnvironmentFailure(f"cannot parse the output of nft ({exc}); install nftables 0.9.8 or newer") from exc
-    return found if isinstance(found, dict) else {}
+    return listing if isinstance(listing, dict) else {}
 
 
 async def _run(
@@ -175,6 +175,6 @@ async def _run(
     stdin: bytes,
     namespace: int | None,
     deadline_s: float | None = None,
-    started: Callable[[int], None] = lambda _: None,
+    on_started: Callable[[int], None] = lambda _: None,
 ) -> CompletedProcess[bytes]:
-    return await run_program(["nft", *arguments], stdin, namespace, ADVICE, deadline_s, started)
+    return await run_program(["nft", *arguments], stdin, namespace, ADVICE, deadline_s, on_started)

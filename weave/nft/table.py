@@ -22,7 +22,7 @@ MASQUERADE = "masquerade fully-random"
 second. This happens to DNS queries for A and AAAA, and the resolver then waits 5 s."""
 
 
-class Updates(Enum):
+class UpdateMethod(Enum):
     """How a set's elements are updated after the table is loaded: by nft, by netlink, or by the kernel."""
 
     DECLARED = auto()
@@ -42,7 +42,7 @@ class NftSet:
     """For example `type ipv4_addr; flags interval;`. A type with ` : ` makes a map."""
     elements: frozenset[str] = frozenset()
     """For example `10.0.0.1`, or `10.0.0.1 : 02:00:00:00:00:01` in a map."""
-    updates: Updates = Updates.DECLARED
+    update_method: UpdateMethod = UpdateMethod.DECLARED
     former_names: tuple[str, ...] = ()
     """The names of a dynamic set in older versions, from which an upgrade copies the elements."""
 
@@ -78,7 +78,7 @@ class Table:
     @property
     def structure(self) -> str:
         """Return the set definitions and the chains."""
-        lines = [f"{item.kind} {item.name} {{ {item.definition} }}" for item in self.sets]
+        lines = [f"{nft_set.kind} {nft_set.name} {{ {nft_set.definition} }}" for nft_set in self.sets]
         for chain in self.chains:
             lines += [f"chain {chain.name} {{ {chain.hook}", *chain.rules, "}"]
         return "\n".join(lines)
@@ -90,7 +90,7 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
-class Outline:
+class TableSchema:
     """The chains, sets and rule counts of a table in the kernel."""
 
     sets: frozenset[str] = frozenset()
@@ -102,7 +102,7 @@ class Outline:
     def matches(self, table: Table) -> bool:
         """Return whether the kernel's table has the set names, the rule count per chain and the digest of `table`."""
         counts = {chain.name: len(chain.rules) for chain in table.chains if chain.rules} | {REVISION: 1}
-        return self == Outline(frozenset(item.name for item in table.sets), counts, table.digest)
+        return self == TableSchema(frozenset(nft_set.name for nft_set in table.sets), counts, table.digest)
 
 
 def base_chain(table: TableName, name: str, rules: Iterable[str], devices: Sequence[str] = ()) -> Chain:
@@ -144,23 +144,26 @@ def replacement(table: Table) -> str:
     return (
         f"{deletion(table.name)}table {table.name} {{\n{table.structure}\n"
         f'chain {REVISION} {{ accept comment "{table.digest}"; }}\n}}\n'
-        + "".join(element_command("add", table.name, item.name, item.elements) for item in table.sets)
+        + "".join(element_command("add", table.name, nft_set.name, nft_set.elements) for nft_set in table.sets)
     )
 
 
 def refill(table: Table) -> str:
     """Return the commands that replace the kernel's set elements with those in `table`, except in dynamic sets."""
-    return "".join(_refill(table.name, item) for item in table.sets if item.updates is not Updates.DYNAMIC)
+    return "".join(
+        _refill(table.name, nft_set) for nft_set in table.sets if nft_set.update_method is not UpdateMethod.DYNAMIC
+    )
 
 
 def difference(loaded: Table, desired: Table) -> str:
     """Return the nft commands that update the set elements of `loaded` to match `desired`.
 
-    Only sets in the mode `Updates.DECLARED` are updated. Both tables must have the same set definitions and chains.
+    Only sets in the mode `UpdateMethod.DECLARED` are updated. Both tables must have the same set definitions and
+    chains.
     """
     commands = []
     for old, new in zip(loaded.sets, desired.sets, strict=True):
-        if new.updates is not Updates.DECLARED or old.elements == new.elements:
+        if new.update_method is not UpdateMethod.DECLARED or old.elements == new.elements:
             continue
         if new.has_intervals:  # nft 1.0 cannot delete an interval and add an overlapping one in one transaction
             commands.append(_refill(desired.name, new))
@@ -173,15 +176,15 @@ def difference(loaded: Table, desired: Table) -> str:
     return "".join(commands)
 
 
-def dynamic_sources(table: Table, actual: Outline) -> Iterator[tuple[NftSet, str]]:
+def dynamic_sources(table: Table, actual: TableSchema) -> Iterator[tuple[NftSet, str]]:
     """Yield each dynamic set of `table` that exists in the kernel, so that a reload can copy its elements.
 
     Each set is paired with its name in the kernel, which may be one of the set's `former_names`.
     """
-    for item in table.sets:
-        source = next((name for name in (item.name, *item.former_names) if name in actual.sets), None)
-        if item.updates is Updates.DYNAMIC and source is not None:
-            yield item, source
+    for nft_set in table.sets:
+        source = next((name for name in (nft_set.name, *nft_set.former_names) if name in actual.sets), None)
+        if nft_set.update_method is UpdateMethod.DYNAMIC and source is not None:
+            yield nft_set, source
 
 
 def listed_elements(listing: str) -> list[str]:
@@ -196,7 +199,7 @@ def has_elements(listing: str, table: Table) -> bool:
     Elements are compared as text, so two notations of one value count as different.
     """
     sections = {section.partition(" ")[0]: section for section in re.split(r"\n\t(?:set|map|chain) ", listing)}
-    return all(item.elements == set(listed_elements(sections.get(item.name, ""))) for item in table.sets)
+    return all(nft_set.elements == set(listed_elements(sections.get(nft_set.name, ""))) for nft_set in table.sets)
 
 
 def element_command(verb: str, table: TableName, name: str, elements: Iterable[str]) -> str:
@@ -205,5 +208,7 @@ def element_command(verb: str, table: TableName, name: str, elements: Iterable[s
     return f"{verb} element {table} {name} {{ {listed} }}\n" if listed else ""
 
 
-def _refill(table: TableName, item: NftSet) -> str:
-    return f"flush {item.kind} {table} {item.name}\n" + element_command("add", table, item.name, item.elements)
+def _refill(table: TableName, nft_set: NftSet) -> str:
+    return f"flush {nft_set.kind} {table} {nft_set.name}\n" + element_command(
+        "add", table, nft_set.name, nft_set.elements
+    )

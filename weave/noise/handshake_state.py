@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from weave.noise.cipher_state import CipherState
 from weave.noise.keys import DH_BYTES, KeyPair, NoiseError
-from weave.noise.protocol import MAX_MESSAGE_BYTES, TAG_BYTES, NoiseProtocol, Token
+from weave.noise.protocol import MAX_MESSAGE_BYTES, TAG_BYTES, NoiseProtocol, PatternToken
 from weave.noise.symmetric_state import SymmetricState
 
 PSK_BYTES = 32
@@ -92,8 +92,8 @@ class HandshakeState:
         rest = message
         for token in tokens:
             rest = self._read_token(token, rest)
-        if tokens[-1] is Token.PSK:
-            return self._open_with_any_psk(rest)
+        if tokens[-1] is PatternToken.PSK:
+            return self._decrypt_with_any_psk(rest)
         return self._symmetric.decrypt_and_hash(rest)
 
     def split(self) -> tuple[CipherState, CipherState]:
@@ -108,7 +108,7 @@ class HandshakeState:
         from_initiator, from_responder = self._symmetric.split_keys()
         return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
 
-    def _next_tokens(self, *, writing: bool) -> tuple[Token, ...]:
+    def _next_tokens(self, *, writing: bool) -> tuple[PatternToken, ...]:
         assert not self.is_finished, "the handshake is finished"
         local = (self._next_message % 2 == 0) == self._initiator
         assert local == writing, "the pattern expects the next message in the other direction"
@@ -116,29 +116,29 @@ class HandshakeState:
         self._next_message += 1
         return tokens
 
-    def _write_token(self, token: Token) -> bytes:
-        if token is Token.E:
+    def _write_token(self, token: PatternToken) -> bytes:
+        if token is PatternToken.E:
             self._ephemeral = KeyPair.from_private(self._ephemeral_seed)
             self._bind_ephemeral(self._ephemeral.public)
             return self._ephemeral.public
-        if token is Token.S:
+        if token is PatternToken.S:
             return self._symmetric.encrypt_and_hash(self._static.public)
-        if token is Token.PSK:
+        if token is PatternToken.PSK:
             self._symmetric.mix_key_and_hash(self._psks[self.psk_index])
         else:
-            self._symmetric.mix_key(self._exchange(token))
+            self._symmetric.mix_key(self._diffie_hellman(token))
         return b""
 
-    def _read_token(self, token: Token, rest: bytes) -> bytes:
+    def _read_token(self, token: PatternToken, rest: bytes) -> bytes:
         """Process one token of the Noise pattern, and return the unread rest of the message."""
-        if token is Token.E:
+        if token is PatternToken.E:
             self._remote_ephemeral, rest = _take(rest, DH_BYTES)
             self._bind_ephemeral(self._remote_ephemeral)
-        elif token is Token.S:
+        elif token is PatternToken.S:
             sealed, rest = _take(rest, DH_BYTES + (TAG_BYTES if self._symmetric.has_key else 0))
             self.remote_static = self._symmetric.decrypt_and_hash(sealed)
-        elif token is not Token.PSK:
-            self._symmetric.mix_key(self._exchange(token))
+        elif token is not PatternToken.PSK:
+            self._symmetric.mix_key(self._diffie_hellman(token))
         return rest
 
     def _bind_ephemeral(self, public: bytes) -> None:
@@ -149,21 +149,23 @@ class HandshakeState:
         self._symmetric.mix_hash(public)
         self._symmetric.mix_key(public)
 
-    def _open_with_any_psk(self, sealed: bytes) -> bytes:
+    def _decrypt_with_any_psk(self, ciphertext: bytes) -> bytes:
         for index, psk in enumerate(self._psks):
             trial = self._symmetric.fork()
             trial.mix_key_and_hash(psk)
             try:
-                payload = trial.decrypt_and_hash(sealed)
+                payload = trial.decrypt_and_hash(ciphertext)
             except NoiseError:
                 continue
-            self._symmetric, self.psk_index = trial, index
+            self._symmetric = trial
+            self.psk_index = index
             return payload
         raise PskMismatchError("the message was encrypted with a different pre-shared key")
 
-    def _exchange(self, token: Token) -> bytes:
+    def _diffie_hellman(self, token: PatternToken) -> bytes:
         """Return the Diffie-Hellman secret for a Noise token such as `es`."""
-        initiators, responders = token.value[0], token.value[1]
+        initiators = token.value[0]
+        responders = token.value[1]
         local, remote = (initiators, responders) if self._initiator else (responders, initiators)
         pair = self._ephemeral if local == "e" else self._static
         public = self._remote_ephemeral if remote == "e" else self.remote_static

@@ -24,7 +24,7 @@ HASH_BYTES = 32
 """The output size of both hash functions."""
 
 
-class Token(enum.Enum):
+class PatternToken(enum.Enum):
     """One step of a handshake message."""
 
     E = "e"
@@ -42,11 +42,11 @@ class Pattern:
 
     name: str
     responder_is_known: bool
-    messages: tuple[tuple[Token, ...], ...]
+    messages: tuple[tuple[PatternToken, ...], ...]
 
     def __post_init__(self) -> None:
         for tokens in self.messages:
-            assert Token.PSK not in tokens[:-1], "psk must be the last token of its message"
+            assert PatternToken.PSK not in tokens[:-1], "psk must be the last token of its message"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class NoiseProtocol:
         return f"Noise_{self.pattern.name}_25519_{self.cipher.name}_{self.hash.name}".encode()
 
 
-_E, _S, _EE, _ES, _SE, _SS, _PSK = Token
+_E, _S, _EE, _ES, _SE, _SS, _PSK = PatternToken
 
 XXPSK3 = Pattern("XXpsk3", responder_is_known=False, messages=((_E,), (_E, _EE, _S, _ES), (_S, _SE, _PSK)))
 IKPSK2 = Pattern("IKpsk2", responder_is_known=True, messages=((_E, _ES, _S, _SS), (_E, _EE, _SE, _PSK)))

@@ -70,7 +70,9 @@ class SymmetricState:
     def fork(self) -> "SymmetricState":
         """Return a copy of the state, for trying a candidate pre-shared key."""
         twin = SymmetricState.__new__(SymmetricState)
-        twin._protocol, twin._chaining_key, twin.hash = self._protocol, self._chaining_key, self.hash
+        twin._protocol = self._protocol
+        twin._chaining_key = self._chaining_key
+        twin.hash = self.hash
         twin._cipher_state = self._cipher_state
         return twin
 

@@ -32,7 +32,7 @@ from weave.npc.source.directory import DirectorySource
 from weave.npc.source.store import Source
 from weave.system import process
 from weave.system.commands import run_program
-from weave.system.systemd import READY, STOPPING, keep_watchdog_quiet, notify
+from weave.system.systemd import READY, STOPPING, notify, ping_watchdog
 
 log = logging.getLogger("weave.npc")
 
@@ -95,7 +95,7 @@ async def _run(settings: ControllerSettings) -> None:
             await nursery.start(partial(serve_unix, controller, settings.status_socket))
             if settings.metrics is not None:
                 await nursery.start(partial(serve_tcp, controller, *settings.metrics))
-            nursery.start_soon(keep_watchdog_quiet)
+            nursery.start_soon(ping_watchdog)
             nursery.start_soon(controller.run)
             await controller.enforced.wait()
             notify(READY)

@@ -63,12 +63,12 @@ from weave.net import (
     Keys,
     SleeveClient,
     SleeveConfig,
-    VxlanProver,
+    VxlanProber,
     features_of,
     has_tap,
     sleeve_psk,
 )
-from weave.net.containers.admission import is_guarded
+from weave.net.containers.admission import has_policy_table
 from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRows
 from weave.router.state import SelfState, incarnation_row
@@ -179,7 +179,7 @@ class Controllers:
         datapath: Datapath,
         psks: tuple[bytes, ...],
         secure: "SecureLinks | None",
-        prover: VxlanProver,
+        prover: VxlanProber,
     ) -> None:
         self.settings = settings
         self.me = me = state.identity.public.name
@@ -326,7 +326,9 @@ class Controllers:
     def _cni_plugins(self) -> Mapping[str, Plugin]:
         settings, host = self.settings, self._cni_settings()
         readiness = Readiness(
-            self.address_manager, lambda: self.link_manager.failure, lambda: not settings.expect_npc or is_guarded()
+            self.address_manager,
+            lambda: self.link_manager.failure,
+            lambda: not settings.expect_npc or has_policy_table(),
         )
         return {
             "weave-net": NetPlugin(

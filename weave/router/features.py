@@ -34,7 +34,7 @@ from weave.features.policy_rollback.controller import PolicyChanges, journal_fil
 from weave.features.services.controller import Services
 from weave.features.vip.feature import Vips
 from weave.names import PeerName
-from weave.net import Datapath, VxlanProver, use_gateways
+from weave.net import Datapath, VxlanProber, use_gateways
 from weave.net.containers.secondary_links import SecondaryLinks
 from weave.router.clusters import JoinedClusters, joined_addresses
 from weave.router.controllers import Controllers
@@ -62,7 +62,7 @@ class RouterFeatures(Controllers):
         datapath: Datapath,
         psks: tuple[bytes, ...],
         secure: "SecureLinks | None",
-        prover: VxlanProver,
+        prover: VxlanProber,
     ) -> None:
         super().__init__(settings, state, store, datapath, psks, secure, prover)
         self.networks = Networks(self.disk, self.mesh, self.me)

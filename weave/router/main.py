@@ -22,7 +22,7 @@ from weave.config.settings import Settings, hide_password, parse_settings
 from weave.install.requirements import check_versions
 from weave.system import process
 from weave.system.resources import raise_descriptor_limit
-from weave.system.systemd import keep_watchdog_quiet
+from weave.system.systemd import ping_watchdog
 
 if TYPE_CHECKING:
     from weave.router.router import Router
@@ -67,7 +67,7 @@ async def _run(settings: Settings) -> None:
         return
     async with trio.open_nursery() as nursery:
         await nursery.start(process.stop_at_signal, partial(_stop, router))
-        nursery.start_soon(keep_watchdog_quiet)
+        nursery.start_soon(ping_watchdog)
         await router.run()
         nursery.cancel_scope.cancel()
 

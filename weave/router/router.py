@@ -33,7 +33,7 @@ from weave.features.vip.reply_routes import remove_reply_routes
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, stretch
 from weave.names import PeerName
-from weave.net import Datapath, DatapathConfig, VxlanProver, end_sleeve, wipe_links
+from weave.net import Datapath, DatapathConfig, VxlanProber, end_sleeve, wipe_links
 from weave.nft.hooks import Owner, tables
 from weave.nft.runner import remove
 from weave.page import Access, page_routes
@@ -46,7 +46,7 @@ from weave.router.state import SelfState, load_self
 from weave.system.systemd import READY, STOPPING, notify
 
 if TYPE_CHECKING:
-    from weave.net import KernelAbility, SecureLinks
+    from weave.net import KernelCapabilities, SecureLinks
 
 log = logging.getLogger("weave.router")
 
@@ -163,7 +163,7 @@ class Router:
             await wipe(self._settings, config, datapath, containers)
         remove_state(self._settings)
 
-    def _datapath_config(self, me: PeerName, ability: "KernelAbility | None" = None) -> DatapathConfig:
+    def _datapath_config(self, me: PeerName, ability: "KernelCapabilities | None" = None) -> DatapathConfig:
         return DatapathConfig(
             peer=me,
             bridge=self._settings.bridge,
@@ -183,7 +183,7 @@ class Router:
             sealing=0 if ability is None else ability.overhead,
         )
 
-    def _ability(self) -> "KernelAbility | None":
+    def _ability(self) -> "KernelCapabilities | None":
         """Probe the kernel's encryption support; return None if no password is set or VXLAN is disabled."""
         if not self._settings.passwords or self._settings.no_vxlan:
             return None
@@ -206,7 +206,7 @@ class Router:
                 secure = None
             else:
                 secure = await stack.enter_async_context(_open_links(config, state, psks, datapath, ability))
-            prover = await stack.enter_async_context(VxlanProver.open(config))
+            prover = await stack.enter_async_context(VxlanProber.open(config))
             components = RouterFeatures(settings, state, store, datapath, psks, secure, prover)
             async with trio.open_nursery() as nursery:
                 await start_components(components, nursery, lock.component)
@@ -234,7 +234,7 @@ class Router:
 
 
 def _open_links(
-    config: DatapathConfig, state: SelfState, psks: tuple[bytes, ...], datapath: Datapath, ability: "KernelAbility"
+    config: DatapathConfig, state: SelfState, psks: tuple[bytes, ...], datapath: Datapath, ability: "KernelCapabilities"
 ) -> AbstractAsyncContextManager["SecureLinks"]:
     """Return the context manager that sets up the encrypted kernel tunnels and yields their `SecureLinks`."""
     from weave.net import CryptConfig, SecureLinks

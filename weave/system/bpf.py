@@ -16,7 +16,13 @@ from struct import Struct, pack, pack_into
 
 _SYSCALLS = {"x86_64": 321, "aarch64": 280, "riscv64": 280, "loongarch64": 280, "ppc64le": 361}
 """The number of the system call on the 64-bit, little-endian architectures."""
-_MAP_CREATE, _MAP_LOOKUP, _MAP_UPDATE, _MAP_DELETE, _PROG_LOAD, _PROG_QUERY, _LINK_CREATE = 0, 1, 2, 3, 5, 16, 28
+_MAP_CREATE = 0
+_MAP_LOOKUP = 1
+_MAP_UPDATE = 2
+_MAP_DELETE = 3
+_PROG_LOAD = 5
+_PROG_QUERY = 16
+_LINK_CREATE = 28
 _ATTRIBUTE_BYTES = 64
 _PSEUDO_MAP_FD = 1
 _LOG_BYTES = 1 << 14
@@ -46,7 +52,7 @@ class ProgramType(IntEnum):
     TC = 3
 
 
-class Hook(IntEnum):
+class TcxHook(IntEnum):
     """The tcx hooks of a device (Linux 6.6). They need no qdisc, and run before the device's tc filters."""
 
     INGRESS = 46
@@ -74,7 +80,8 @@ class Map:
 
     def __init__(self, name: str, kind: MapType, key_bytes: int, value_bytes: int, size: int) -> None:
         self.descriptor = _call(_MAP_CREATE, pack("=IIII12x15sx", kind, key_bytes, value_bytes, size, name.encode()))
-        self._key, self._value = ctypes.create_string_buffer(key_bytes), ctypes.create_string_buffer(value_bytes)
+        self._key = ctypes.create_string_buffer(key_bytes)
+        self._value = ctypes.create_string_buffer(value_bytes)
 
     def close(self) -> None:
         """Close the descriptor."""
@@ -117,7 +124,8 @@ class RingReader:
         """Remove and return the records in the ring buffer, up to the first record that is still being written."""
         records = []
         with memoryview(self._consumer).cast("Q") as consumer, memoryview(self._producer).cast("Q") as producer:
-            position, end = consumer[0], producer[0]
+            position = consumer[0]
+            end = producer[0]
             while position < end:
                 start = mmap.PAGESIZE + position % self._size + _RECORD.size
                 (length,) = _RECORD.unpack_from(self._producer, start - _RECORD.size)
@@ -137,7 +145,8 @@ def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple
     instructions = ctypes.create_string_buffer(code, len(code))
     for offset, used in maps:
         pack_into("<Bxxi", instructions, offset + 1, code[offset + 1] | _PSEUDO_MAP_FD << 4, used.descriptor)
-    licence, log = ctypes.create_string_buffer(b"Apache-2.0"), ctypes.create_string_buffer(_LOG_BYTES)
+    licence = ctypes.create_string_buffer(b"Apache-2.0")
+    log = ctypes.create_string_buffer(_LOG_BYTES)
 
     def load(*logging: int) -> int:
         return _call(
@@ -168,7 +177,7 @@ def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple
 def has_tcx() -> bool:
     """Return whether the kernel has tcx hooks. The test queries the tcx programs of the loopback device."""
     try:
-        _call(_PROG_QUERY, pack("=II", 1, Hook.INGRESS))
+        _call(_PROG_QUERY, pack("=II", 1, TcxHook.INGRESS))
     except OSError as exc:
         if exc.errno != errno.EINVAL:
             raise
@@ -181,7 +190,7 @@ def check_permission() -> None:
     os.close(load_program("weave_probe", ProgramType.TC, _RETURN_ZERO, ()))
 
 
-def attach(program: int, device: int, hook: Hook) -> int:
+def attach(program: int, device: int, hook: TcxHook) -> int:
     """Attach an eBPF program as the last program of a tcx hook, and return the descriptor of the BPF link.
 
     This call holds the kernel's rtnl lock and blocks for an RCU grace period. So does closing the descriptor.

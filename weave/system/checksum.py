@@ -8,12 +8,12 @@ def checksum(data: bytes) -> int:
     return MOST ^ ones_complement_sum(data)
 
 
-def with_checksum(data: bytes, *, at: int, pseudo: bytes = b"") -> bytes:
-    """Return `data` with the checksum of the pseudo-header and `data` written at the offset `at`.
+def with_checksum(data: bytes, *, offset: int, pseudo_header: bytes = b"") -> bytes:
+    """Return `data` with the checksum of the pseudo-header and `data` written at `offset`.
 
     The checksum field in `data` must be zero.
     """
-    return data[:at] + checksum(pseudo + data).to_bytes(2) + data[at + 2 :]
+    return data[:offset] + checksum(pseudo_header + data).to_bytes(2) + data[offset + 2 :]
 
 
 def ones_complement_sum(data: bytes) -> int:

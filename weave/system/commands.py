@@ -35,14 +35,15 @@ async def run_program(
     namespace: int | None,
     advice: str,
     deadline_s: float | None = None,
-    started: Callable[[int], None] = lambda _: None,
+    on_started: Callable[[int], None] = lambda _: None,
 ) -> CompletedProcess[bytes]:
     """Run a command and return its output and exit status.
 
-    `advice` says how to install the program; `started` is called with the PID.
+    `advice` says how to install the program; `on_started` is called with the PID.
     """
     deadline_s = PROGRAM_DEADLINE_S if deadline_s is None else deadline_s
-    program, passed = command[0], (() if namespace is None else (namespace,))
+    program = command[0]
+    passed = () if namespace is None else (namespace,)
     if namespace is not None:
         command = ["nsenter", f"--net=/proc/self/fd/{namespace}", *command]
     start = partial(
@@ -53,7 +54,7 @@ async def run_program(
         capture_stderr=True,
         check=False,
         pass_fds=passed,
-        task_status=ChildSetup(started),
+        task_status=ChildSetup(on_started),
     )
     try:
         with trio.fail_after(deadline_s):

@@ -13,14 +13,14 @@ _FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
 
 @contextmanager
-def printing(program: str) -> Iterator[None]:
+def exit_on_write_error(program: str) -> Iterator[None]:
     """Exit with status 1 and a one-line error if writing to standard output fails inside the `with` block."""
     try:
         yield
     except OSError as exc:
         if exc.errno not in _FULL or exc.filename is not None:
             raise
-        _give_up(program, exc)
+        _exit_with_error(program, exc)
     finally:
         flush(program)
 
@@ -31,10 +31,10 @@ def flush(program: str) -> None:
         if sys.stdout is not None:
             sys.stdout.flush()
     except OSError as exc:
-        _give_up(program, exc)
+        _exit_with_error(program, exc)
 
 
-def _give_up(program: str, exc: OSError) -> None:
+def _exit_with_error(program: str, exc: OSError) -> None:
     """Discard further output, so that Python does not print a traceback when it flushes standard output at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     sys.exit(f"{program}: cannot write to standard output: {exc.strerror}")

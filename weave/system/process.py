@@ -34,10 +34,10 @@ def run(program: str, body: Callable[[], None]) -> NoReturn:
         raise SystemExit(INTERRUPTED) from None
     finally:
         flush(program)  # of help, too
-    sys.exit(0 if failure is None else complaint(f"{program}: {failure}"))
+    sys.exit(0 if failure is None else format_fatal(f"{program}: {failure}"))
 
 
-def complaint(text: str) -> str:
+def format_fatal(text: str) -> str:
     """Format a fatal error for standard error. If standard error is the systemd journal, prefix the syslog priority."""
     return with_priority(text, logging.ERROR) if is_journal(sys.stderr) else text
 
@@ -70,7 +70,7 @@ async def stop_at_signal(
     with trio.open_signal_receiver(*STOPPING_SIGNALS) as signals:
         task_status.started()
         async for number in signals:
-            for each in STOPPING_SIGNALS:
-                signal.signal(each, signal.SIG_DFL)
+            for signal_number in STOPPING_SIGNALS:
+                signal.signal(signal_number, signal.SIG_DFL)
             stop(signal.Signals(number))
             return

@@ -9,7 +9,7 @@ MAX_AGE_S = 0.5
 T = TypeVar("T")
 
 
-class Recent(Generic[T]):
+class CachedResult(Generic[T]):
     """Reuses the result of a function for `MAX_AGE_S`."""
 
     def __init__(self, build: Callable[[], T]) -> None:

@@ -64,8 +64,12 @@ class Reconciler:
         """The impact and the cause of the last failure; None after a successful pass."""
         self.passes = 0
         self.failures = 0
-        self._reconcile, self._impact, self._on_resync = reconcile, impact, on_resync
-        self._debounce_s, self._resync_s, self._max_backoff_s = debounce_s, resync_s, max_backoff_s
+        self._reconcile = reconcile
+        self._impact = impact
+        self._on_resync = on_resync
+        self._debounce_s = debounce_s
+        self._resync_s = resync_s
+        self._max_backoff_s = max_backoff_s
         self._watch = watch
         self._backoff_s = 0.0
         self._due = inf
@@ -95,23 +99,23 @@ class Reconciler:
             try:
                 await self._reconcile()
             except (WeaveError, trio.TooSlowError) as exc:
-                self._failed(str(exc) or "timed out")
+                self._record_failure(str(exc) or "timed out")
                 raise
             except trio.Cancelled:
                 self.trigger()  # the pass may be half done, and only the caller was cancelled
                 raise
-            self._succeeded()
+            self._record_success()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Reconcile until cancelled. Report readiness after the first pass, whether it succeeded or not."""
         _running.set((*_running.get(), self))
         try:
             self._schedule_resync()
-            await self._attempt()
+            await self._reconcile_once()
             task_status.started()
             while True:
                 await self._wait()
-                await self._attempt()
+                await self._reconcile_once()
         finally:
             _running.set(tuple(other for other in _running.get() if other is not self))
 
@@ -131,13 +135,13 @@ class Reconciler:
         due = trio.current_time() + self._resync_s
         self._resync_due = ceil(due) if 1 < self._resync_s < inf else due
 
-    async def _attempt(self) -> None:
+    async def _reconcile_once(self) -> None:
         try:
             await self.reconcile_now()
         except (WeaveError, trio.TooSlowError):
-            return  # `_failed` has recorded the error and scheduled the retry
+            return  # `_record_failure` has recorded the error and scheduled the retry
 
-    def _failed(self, reason: str) -> None:
+    def _record_failure(self, reason: str) -> None:
         self.failures += 1
         self._backoff_s = min(max(2 * self._backoff_s, FIRST_BACKOFF_S), self._max_backoff_s)
         self.trigger_at(trio.current_time() + self._backoff_s)
@@ -146,7 +150,8 @@ class Reconciler:
             log.warning("%s; retrying", self._impact, extra=fields(reconciler=self.name, reason=reason))
         self.error = error
 
-    def _succeeded(self) -> None:
+    def _record_success(self) -> None:
         if self.error is not None:
             log.info("reconcile succeeded after a failure", extra=fields(reconciler=self.name))
-        self.error, self._backoff_s = None, 0.0
+        self.error = None
+        self._backoff_s = 0.0

@@ -8,7 +8,11 @@ from collections.abc import Sequence
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}
 """SO_SNDBUFFORCE and SO_RCVBUFFORCE, which Python does not define."""
 _SO_ATTACH_FILTER = 26
-LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x15, 0x06
+LOAD_WORD = 0x20
+LOAD_HALF = 0x28
+LOAD_BYTE = 0x30
+JUMP_IF_EQUAL = 0x15
+RETURN = 0x06
 """Opcodes of classic BPF: linux/bpf_common.h."""
 Instruction = tuple[int, int, int, int]
 

@@ -36,7 +36,7 @@ def notify(state: str) -> bool:
     return True
 
 
-async def keep_watchdog_quiet() -> None:
+async def ping_watchdog() -> None:
     """Ping the systemd watchdog periodically from the event loop; return at once if there is no watchdog."""
     interval = watchdog_interval(os.environ, os.getpid())
     while interval is not None:

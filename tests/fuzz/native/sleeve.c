@@ -99,7 +99,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 	input_end = data + size;
 	while (input < input_end || inlet->length) {
 		enum left left = receive(path, inlet, 0);
-		if (left == UNIT) {
+		if (left == BATCH) {
 			touch(path->left.header, HEADER);
 			touch(path->left.data, path->left.length);
 			split_unit(path);

@@ -14,7 +14,7 @@ from weave.dns import RecordStore
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_TCP_BYTES
 from weave.dns.message import RCODE, TC, parse_query
 from weave.dns.relay import BadReply, is_reply_to, read_reply, relay, upstream_query
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.rtypes import SERVFAIL
 from weave.names import PeerName
 
@@ -56,9 +56,9 @@ def target(data: bytes) -> None:
         return
     mode, body = data[0] % 4, data[1:]
     if mode == DATAGRAM:
-        expect_sound(RESPONDER.datagram(body, CLIENT), body, EDNS_UDP_BYTES)
+        expect_sound(RESPONDER.handle_datagram(body, CLIENT), body, EDNS_UDP_BYTES)
     elif mode == STREAM:
-        expect_sound(RESPONDER.stream(body, CLIENT), body, MAX_TCP_BYTES)
+        expect_sound(RESPONDER.handle_stream(body, CLIENT), body, MAX_TCP_BYTES)
     elif mode == REPLY:
         hand_on(body)
     else:
@@ -66,7 +66,7 @@ def target(data: bytes) -> None:
         CATALOGUE.entries_changed([(ME, body[:17], None)])
 
 
-def expect_sound(reply: bytes | AskUpstream | None, query: bytes, limit: int) -> None:
+def expect_sound(reply: bytes | ForwardedQuery | None, query: bytes, limit: int) -> None:
     if not isinstance(reply, bytes):
         return
     assert len(reply) <= limit

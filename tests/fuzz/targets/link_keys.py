@@ -11,11 +11,11 @@ from random import Random
 from weave.names import PeerName
 from weave.net.crypt import key_messages, probe_messages
 from weave.net.crypt.candidates import read_features
-from weave.net.crypt.key_effects import Party, SendMessage
+from weave.net.crypt.key_effects import LocalIdentity, SendMessage
 from weave.net.crypt.key_exchange import KeyExchange
-from weave.net.crypt.key_messages import AddressPair, Terms
+from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
 from weave.net.crypt.probe_messages import TunnelProbe
-from weave.net.vxlan_proof import probe
+from weave.net.vxlan_probe import probe
 from weave.noise.keys import KeyPair
 from weave.wire import WireError, pack, unpack
 
@@ -28,7 +28,7 @@ _PAIR = AddressPair(ip_address("192.0.2.1"), ip_address("192.0.2.2"))
 def _end(name: PeerName, other: PeerName, pair: AddressPair) -> KeyExchange:
     rng = Random(1)
     key_exchange = KeyExchange(
-        Party(name, _STATIC[name], 1, (b"p" * 32,)),
+        LocalIdentity(name, _STATIC[name], 1, (b"p" * 32,)),
         other,
         _STATIC[other].public,
         rng=rng,
@@ -43,19 +43,21 @@ def _conversation() -> tuple[dict[PeerName, KeyExchange], list[tuple[PeerName, b
     """Return both ends after a key agreement, and the messages sent: receiver and payload."""
     ends = {LOW: _end(LOW, HIGH, _PAIR), HIGH: _end(HIGH, LOW, AddressPair(_PAIR.other, _PAIR.own))}
     messages: list[tuple[PeerName, bytes]] = []
-    queue = [(HIGH, effect.payload) for effect in ends[LOW].renew(2.0) if isinstance(effect, SendMessage)]
+    queue = [(HIGH, effect.payload) for effect in ends[LOW].rekey(2.0) if isinstance(effect, SendMessage)]
     while queue:
         name, payload = queue.pop(0)
         messages.append((name, payload))
         other = LOW if name == HIGH else HIGH
         queue += [
-            (other, effect.payload) for effect in ends[name].message(payload, 2.0) if isinstance(effect, SendMessage)
+            (other, effect.payload)
+            for effect in ends[name].handle_message(payload, 2.0)
+            if isinstance(effect, SendMessage)
         ]
     return ends, messages
 
 
 ENDS, SENT = _conversation()
-_FLOOR = key_messages.pack_floor((9, 120))
+_FLOOR = key_messages.pack_min_sequence((9, 120))
 
 
 def target(data: bytes) -> None:
@@ -65,9 +67,9 @@ def target(data: bytes) -> None:
     try:
         match mode:
             case 0 | 1:
-                ENDS[(LOW, HIGH)[mode]].message(body, 2.0)
+                ENDS[(LOW, HIGH)[mode]].handle_message(body, 2.0)
             case 2:
-                (key_messages.unpack_floor if body[:1] == _FLOOR[:1] else key_messages.unpack_terms)(body)
+                (key_messages.unpack_min_sequence if body[:1] == _FLOOR[:1] else key_messages.unpack_parameters)(body)
             case 3:
                 reported = probe_messages.decode(body)
                 assert probe_messages.decode(probe_messages.encode(reported, b"k" * 32)) == reported
@@ -84,7 +86,7 @@ def target(data: bytes) -> None:
 
 SEEDS: list[bytes] = [
     *(bytes([name == HIGH]) + payload for name, payload in SENT),
-    b"\2" + key_messages.pack_terms(Terms(256, _PAIR, 1, 1, b"e" * 8)),
+    b"\2" + key_messages.pack_parameters(ExchangeParameters(256, _PAIR, 1, 1, b"e" * 8)),
     b"\2" + _FLOOR,
     b"\3" + probe_messages.encode(TunnelProbe(1, 2, True, b"e" * 8, b"t" * 8), b"k" * 32),
     b"\5" + probe.encode(probe.VxlanProbe(1, True, b"t" * 8), LOW, HIGH, vni=1)[_VXLAN_BYTES:],

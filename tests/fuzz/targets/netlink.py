@@ -1,19 +1,19 @@
 """What comes from a netlink socket, and what nft lists.
 
 Input: one byte of mode, the rest. The first modes: the body of an answer, one reader each; the next: a datagram; the
-last two: an error, the end of a dump. Allowed: a value, or `GarbledNetlink`.
+last two: an error, the end of a dump. Allowed: a value, or `MalformedNetlink`.
 """
 
 from ipaddress import ip_address, ip_network
 
 from weave.netlink import codec, generic, messages, replies, wireguard, xfrm
 from weave.netlink import constants as nl
-from weave.netlink.codec import GarbledNetlink, KernelReply
+from weave.netlink.codec import KernelReply, MalformedNetlink
 
 READERS = (
     replies.read_link,
     replies.read_address,
-    replies.read_forward,
+    replies.read_fdb_entry,
     replies.read_neighbour,
     replies.read_route,
     replies.read_namespace_id,
@@ -41,7 +41,7 @@ def target(data: bytes) -> None:
             codec.read_error(KernelReply(nl.NLMSG_ERROR, int.from_bytes(body[:2]), 1, body[2:]))
         else:
             codec.read_done(KernelReply(nl.NLMSG_DONE, int.from_bytes(body[:2]), 1, body[2:]))
-    except GarbledNetlink:
+    except MalformedNetlink:
         return
 
 
@@ -51,13 +51,13 @@ _LINK = messages.create_veth(
 _POLICY = xfrm.PolicyKey(True, ip_address("192.0.2.1"), ip_address("192.0.2.2"), 6784)
 _ASSOCIATION = xfrm.add_association(xfrm.Association(_POLICY.source, _POLICY.destination, 256, bytes(36))).body
 _PEER = wireguard.WireGuardPeer(
-    b"k" * 32, endpoint=(_POLICY.source, 6785), allowed=frozenset({ip_network("fd77::7/128")})
+    b"k" * 32, endpoint=(_POLICY.source, 6785), allowed_ips=frozenset({ip_network("fd77::7/128")})
 )
 _WORDS = codec.text(nl.NLMSGERR_ATTR_MSG, "no")
 _ERROR = bytes(4) + codec.HEADER.pack(20, 16, 0, 1, 0) + _WORDS
 SEEDS: list[bytes] = [
     b"\0" + _LINK,
-    b"\2" + messages.set_tunnel(3, MAC, bytes(4)).body,
+    b"\2" + messages.set_vxlan_fdb(3, MAC, bytes(4)).body,
     b"\3" + messages.set_neighbour(3, bytes(16), MAC).body,
     b"\5" + messages.get_namespace_id(3).body,
     b"\6" + generic.get_family("wireguard").body,

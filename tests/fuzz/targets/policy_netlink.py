@@ -1,13 +1,13 @@
 """Input of the policy controller: nftables and NFLOG messages from the kernel, and endpoints from the router.
 
 Input: one octet of mode, the rest. Modes: 0 notifications and errors, 1 reports of refused packets, 2 JSON endpoints.
-Allowed: a value; `GarbledNetlink`; for endpoints `RemoteError`.
+Allowed: a value; `MalformedNetlink`; for endpoints `RemoteError`.
 """
 
 import json
 
 from weave.errors import RemoteError
-from weave.netlink.codec import GarbledNetlink, Message, attribute, frame, split_datagram
+from weave.netlink.codec import MalformedNetlink, Message, attribute, frame, split_datagram
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element, changed_table, read_table, transaction
 from weave.npc.endpoints import read_endpoints
 from weave.npc.kernel.reports import PAYLOAD, PREFIX, ULOG_PACKET, read_reports
@@ -29,7 +29,7 @@ def target(data: bytes) -> None:
         for notice in split_datagram(body):
             changed_table(notice)
             read_table(notice.body)
-    except GarbledNetlink:
+    except MalformedNetlink:
         return
 
 

@@ -10,10 +10,11 @@ from random import Random
 from struct import Struct
 
 from weave.errors import RemoteError
-from weave.net.sleeve.control.messages import Keys, Macs, Peers, Reader, Status, frame
+from weave.net.sleeve.control.messages import Keys, MacUpdate, MessageReader, PeerList, Status, frame
 from weave.net.sleeve.core import SleeveCore
+from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.limits import MAX_PARTIAL, MAX_PARTIAL_BYTES
-from weave.net.sleeve.model import PeerConfig, PeerStatus, SendDatagram
+from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.protocol.handshake import initiate
 from weave.net.sleeve.protocol.keys import tag, tag_key
@@ -22,12 +23,12 @@ from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.wire import (
     INITIATION_BYTES,
     TAG_BYTES,
+    AddressHint,
+    DatagramType,
     Echo,
-    Hint,
     Key,
-    Kind,
     LocateRequest,
-    MissingUnit,
+    MissingBatch,
     Nack,
     Probe,
     SleeveError,
@@ -52,14 +53,14 @@ def target(data: bytes) -> None:
 def _datagram(data: bytes) -> None:
     core = SleeveCore(OWN, [PSK], Random(1).randbytes, 1472)
     core.set_peers([PeerConfig("02:00:00:00:00:02", Key(OTHER.public), (ADDRESS,))], 1.0)
-    if data[:1] == bytes([Kind.INITIATION]) and len(data) == INITIATION_BYTES:
+    if data[:1] == bytes([DatagramType.INITIATION]) and len(data) == INITIATION_BYTES:
         body = data[: -2 * TAG_BYTES]
         data = body + tag(tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
-    core.datagram(data, ADDRESS, 1.0)
-    assert core.relaying.take(data, ADDRESS) is None, "no peer is authenticated yet"
+    core.handle_datagram(data, ADDRESS, 1.0)
+    assert core.relaying.handle_relayed(data, ADDRESS) is None, "no peer is authenticated yet"
     answers = [effect.datagram for effect in core.effects if isinstance(effect, SendDatagram)]
     assert sum(map(len, answers)) <= len(data)
-    assert len(core.inboxes) <= 1
+    assert len(core.receive_states) <= 1
 
 
 def _control(data: bytes) -> None:
@@ -72,10 +73,10 @@ def _control(data: bytes) -> None:
 
 
 def _stream(data: bytes) -> None:
-    reader = Reader()
+    reader = MessageReader()
     try:
         for message in reader.feed(data):
-            assert list(Reader().feed(frame(message))) == [message]
+            assert list(MessageReader().feed(frame(message))) == [message]
     except RemoteError:
         return
 
@@ -95,26 +96,26 @@ def _seeds() -> list[bytes]:
     status = PeerStatus(
         "h2", True, ADDRESS, 0.001, 0.5, 1472, 10, 20, "h3", PathQuality(0.5, None), PathQuality(0.0, 0.001)
     )
-    begun = initiate(OTHER, Key(OWN.public), PSK, local=7, ephemeral=b"e" * 32, cookie=None, now=0.0)
+    begun = initiate(OTHER, Key(OWN.public), PSK, local_index=7, ephemeral=b"e" * 32, cookie=None, now=0.0)
     controls = [
         Probe(1472, 3, 9),
         Probe(0, 3, 9, is_trial=True),
         Echo(0, 3, ADDRESS),
         Echo(0, 3, None),
-        Nack((MissingUnit(5, 0), MissingUnit(6, 0b1010))),
+        Nack((MissingBatch(5, 0), MissingBatch(6, 0b1010))),
         LocateRequest(key),
-        Hint(key, ("2001:db8::1", 6783)),
+        AddressHint(key, ("2001:db8::1", 6783)),
     ]
     messages = [
         Keys(b"s" * 32, (PSK,)),
-        Peers((PeerConfig("h2", key, (ADDRESS,)),), is_all=True),
-        Macs(((b"\2\0\0\0\0\1", "h2"),), is_fresh=True),
+        PeerList((PeerConfig("h2", key, (ADDRESS,)),), is_last=True),
+        MacUpdate(((b"\2\0\0\0\0\1", "h2"),), replaces_all=True),
         Status((status,), {"lost": 1}),
     ]
     fragments = b"".join(_FRAGMENT.pack(3, 3, index, 200) for index in range(4))
     return [
         b"\0" + begun.datagram,
-        *(b"\0" + bytes([kind]) + bytes(75) for kind in Kind),
+        *(b"\0" + bytes([kind]) + bytes(75) for kind in DatagramType),
         *(b"\1" + encode_control(message) for message in controls),
         *(b"\2" + frame(message) for message in messages),
         b"\3" + fragments,

@@ -137,7 +137,7 @@ def test_packets_are_accepted_only_from_the_peer_host(net: World) -> None:
                     ip_address(there).packed,
                     ip_address(here).packed,
                 ),
-                at=10,
+                offset=10,
             )
             frame = mac_bytes(underlay_mac(1)) + mac_bytes(underlay_mac(number)) + b"\x08\x00" + ip + udp
             kernel.run(*kernel.inside(namespace(net.lab.name, SWITCH), sys.executable, "-ISc", SEND, "h1", frame.hex()))

@@ -22,7 +22,7 @@ import pytest
 from tests.lab.world import LAB, SECRET, World, fresh, names_of
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
-from weave.net.sleeve.control.messages import Keys, Reader, Status, frame
+from weave.net.sleeve.control.messages import Keys, MessageReader, Status, frame
 from weave.net.sleeve.limits import PROBE_IDLE_S
 
 pytestmark = LAB
@@ -360,7 +360,7 @@ def test_a_router_with_another_identity_is_served_too(tmp_path: Path) -> None:
                 router.settimeout(20.0)
                 router.connect(str(path))
                 router.sendall(frame(Keys(os.urandom(32), (os.urandom(32),))))
-                reader, output = Reader(), []
+                reader, output = MessageReader(), []
                 while not any(isinstance(message, Status) for message in output):
                     data = router.recv(65536)
                     assert data, "the sleeve hung up"

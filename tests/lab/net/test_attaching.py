@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from weave.errors import EnvironmentFailure, LocalError
-from weave.net import Datapath, Grant, limits
+from weave.net import AssignedAddresses, Datapath, limits
 from weave.net.containers import veth
 from weave.net.model import Route
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -139,7 +139,7 @@ def test_addresses_configured_by_the_container_are_not_adopted(net: Underlay) ->
             assert await path.attach(request(inside, "c1", "10.32.0.1/12")) == first
             await path.reconcile()
             before = sources(host), neighbours(host)
-        grants = {("c1", "ethwe"): Grant(first.mac, first.addresses)}
+        grants = {("c1", "ethwe"): AssignedAddresses(first.mac, first.addresses)}
         async with Datapath.open(host.config, netns=host.place.descriptor, grants=grants) as path:
             assert (await path.attachments())[0] == first
             await path.reconcile()

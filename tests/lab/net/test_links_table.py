@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.lab.net.hosts import LAB, Host, Underlay, eventually, underlay
-from weave.net.crypt.candidates import KernelAbility
+from weave.net.crypt.candidates import KernelCapabilities
 from weave.net.crypt.cleanup import wipe_links
 from weave.net.crypt.service import CryptConfig, SecureLinks
 from weave.net.host.namespace import run_in_netns
@@ -16,7 +16,7 @@ from weave.noise.keys import KeyPair
 
 pytestmark = LAB
 
-UNABLE = KernelAbility("no WireGuard", "no ESP", "no ESP")
+UNABLE = KernelCapabilities("no WireGuard", "no ESP", "no ESP")
 VXLAN_PORT, PROBE_PORT, OTHER_PORT = 6784, 6786, 5555
 TABLE = ("table", "inet", "weave_links")
 

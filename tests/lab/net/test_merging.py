@@ -11,7 +11,7 @@ import pytest
 from tests.unit.net.sleeve.test_merging import frame, unit
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.sleeve.io import tap
-from weave.net.sleeve.io.merging import merged
+from weave.net.sleeve.io.merging import coalesced_frames
 from weave.net.sleeve.limits import MAX_SEGMENTS
 
 from .hosts import LAB, Place
@@ -54,7 +54,7 @@ def wait_until_received(descriptor: int, sock: socket.socket, version: int) -> N
     """Send single datagrams until one arrives: a device that was just set up may drop the first ones."""
     sock.settimeout(0.2)
     for number in range(round(DEADLINE_S / 0.2)):
-        for parts in merged(unit([frame(b"%d" % number, source=THERE[version], port=1000)])):
+        for parts in coalesced_frames(unit([frame(b"%d" % number, source=THERE[version], port=1000)])):
             os.writev(descriptor, parts)
         with suppress(TimeoutError):
             while sock.recvfrom(2048)[0] != b"%d" % number:
@@ -71,7 +71,7 @@ def test_a_large_frame_is_segmented_into_datagrams(place: Place, version: int, c
     frames = [frame(payload, source=THERE[version], port=1000) for payload in payloads]
     with run_in_netns(place.descriptor, lambda: listener(version)) as sock:
         wait_until_received(descriptor, sock, version)
-        written = [os.writev(descriptor, parts) for parts in merged(unit(frames))]
+        written = [os.writev(descriptor, parts) for parts in coalesced_frames(unit(frames))]
         assert len(written) == -(-count // MAX_SEGMENTS)
         arrived = [sock.recvfrom(2048) for _ in payloads]
     os.close(descriptor)

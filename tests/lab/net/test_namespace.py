@@ -10,7 +10,15 @@ import pytest
 import trio
 
 from weave.errors import EnvironmentFailure, LocalError
-from weave.net.host.namespace import OWN, identity, new_namespace, open_namespace, run_in_netns, run_there_async, visit
+from weave.net.host.namespace import (
+    OWN,
+    identity,
+    new_namespace,
+    open_namespace,
+    run_in_netns,
+    run_in_netns_async,
+    run_inline_in_netns,
+)
 
 CLOSED_WITHIN_S = 10
 
@@ -31,7 +39,7 @@ def home() -> Iterator[int]:
 
 def test_a_job_runs_in_the_target_namespace_and_the_thread_switches_back(there: int, home: int) -> None:
     before = identity(None)
-    assert visit(there, home, lambda _: identity(None)) == identity(there) != before
+    assert run_inline_in_netns(there, home, lambda _: identity(None)) == identity(there) != before
     assert identity(None) == before
 
 
@@ -42,7 +50,7 @@ def test_the_thread_switches_back_after_a_failed_job(there: int, home: int) -> N
         raise LocalError("no such thing")
 
     with pytest.raises(LocalError, match="no such thing"):
-        visit(there, home, fail)
+        run_inline_in_netns(there, home, fail)
     assert identity(None) == before
 
 
@@ -54,7 +62,7 @@ def test_cleanup_of_a_job_runs_in_another_thread(there: int, home: int) -> None:
         later.callback(done.set)
         later.callback(lambda: cleaned.append(threading.get_ident()))
 
-    visit(there, home, job)
+    run_inline_in_netns(there, home, job)
     assert done.wait(CLOSED_WITHIN_S)
     assert cleaned != [threading.get_ident()]
 
@@ -62,7 +70,7 @@ def test_cleanup_of_a_job_runs_in_another_thread(there: int, home: int) -> None:
 def test_an_invalid_namespace_is_refused_before_setns(home: int) -> None:
     before = identity(None)
     with pytest.raises(Exception, match="cannot enter a network namespace"):
-        visit(0, home, lambda _: None)
+        run_inline_in_netns(0, home, lambda _: None)
     assert identity(None) == before
 
 
@@ -86,7 +94,7 @@ def test_a_job_runs_and_is_cleaned_up_at_the_thread_limit(there: int, home: int)
         later.callback(lambda: cleaned.append(identity(None)))
         return "done"
 
-    assert visit(there, home, job) == "done"
+    assert run_inline_in_netns(there, home, job) == "done"
     assert cleaned == [identity(None)]
 
 
@@ -94,7 +102,7 @@ def test_a_job_runs_and_is_cleaned_up_at_the_thread_limit(there: int, home: int)
 def test_thread_limit_is_reported(there: int) -> None:
     ran: list[object] = []
     with pytest.raises(EnvironmentFailure, match="cannot start a thread"):
-        trio.run(run_there_async, there, ran.append)
+        trio.run(run_in_netns_async, there, ran.append)
     with pytest.raises(EnvironmentFailure, match="cannot start a thread"):
         run_in_netns(there, lambda: ran.append(there))
     assert not ran

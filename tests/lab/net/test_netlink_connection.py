@@ -45,7 +45,7 @@ def option(netlink: Netlink, name: int, value: int | bytes) -> None:
 
 def test_each_netlink_error_names_its_message(netlink: Netlink) -> None:
     batch = [GOOD, BAD] * 300
-    refusals = netlink.attempt([*batch, GOOD])
+    refusals = netlink.run_all([*batch, GOOD])
     assert [refusal.index for refusal in refusals] == list(range(1, 600, 2))
     assert {refusal.code for refusal in refusals} == {errno.ENODEV}
     assert (netlink.sent, netlink.refused) == (601, 300)
@@ -57,7 +57,7 @@ def test_extended_ack_is_in_the_error(netlink: Netlink) -> None:
 
 
 def test_lost_notifications_are_reported(place: Place, netlink: Netlink) -> None:
-    with run_in_netns(place.descriptor, lambda: listen(NETLINK_ROUTE, (RTNLGRP_LINK,), buffer=1)) as listener:
+    with run_in_netns(place.descriptor, lambda: listen(NETLINK_ROUTE, (RTNLGRP_LINK,), buffer_bytes=1)) as listener:
         netlink.run([messages.set_mtu(1, 1400 + number) for number in range(30)], "change the loopback device")
         assert receive_notifications(listener) is None
         netlink.run([messages.set_mtu(1, 1500)], "change the loopback device")
@@ -72,9 +72,9 @@ def test_failure_names_its_step(netlink: Netlink) -> None:
 def test_overrun_is_detected_and_the_socket_recovers(netlink: Netlink) -> None:
     option(netlink, socket.SO_RCVBUF, 1)
     with pytest.raises(NetlinkOverrun, match="socket overflowed"):
-        netlink.attempt([BAD] * 250)
+        netlink.run_all([BAD] * 250)
     option(netlink, socket.SO_RCVBUF, 1 << 18)
-    assert netlink.attempt([GOOD]) == []
+    assert netlink.run_all([GOOD]) == []
     assert read_link(netlink.query(messages.get_link("lo"), "look up lo")).is_up
 
 

@@ -26,11 +26,11 @@ from weave.features.vip.uplinks import Uplink, uplink_table
 from weave.net.bridge.dns_address import forwarding_table
 from weave.net.bridge.dns_port import rewrite_table
 from weave.net.crypt.ruleset import links_table
-from weave.net.firewall.port_guard import checks_targets, port_table
+from weave.net.firewall.port_guard import can_match_nd_target, port_table
 from weave.net.firewall.ruleset import guard_table, nat_table
 from weave.net.host.namespace import new_namespace
 from weave.net.host_firewall.filters import NftFilter
-from weave.net.host_firewall.rules import Fill, Hook, forwarding_rules, input_rules
+from weave.net.host_firewall.rules import FillChain, Hook, forwarding_rules, input_rules
 from weave.net.model import OpenPort
 from weave.nft import hooks
 from weave.nft.hooks import TableName
@@ -63,7 +63,7 @@ TABLES = [
     links_table([FIRST], [SIX], port=6784, probe_port=6786),
     forwarding_table([FIRST, SECOND], [FIRST, SECOND]),
     rewrite_table([FIRST, SIX]),
-    port_table([], targets=checks_targets("nftables v0.9.8")),
+    port_table([], match_nd_target=can_match_nd_target("nftables v0.9.8")),
     flow_table(),
     published_table(
         [(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX) for host_ip in (None, address)],
@@ -135,11 +135,11 @@ def rules(saved: str) -> list[str]:
 @pytest.mark.parametrize(("version", "program"), [(4, "iptables"), (6, "ip6tables")])
 def test_old_iptables_keeps_all_matches(old: Release, place: Place, version: int, program: str) -> None:
     place.run(f"{program}-nft", "-P", "INPUT", "DROP")
-    table = NftFilter(TableName("ip" if version == 4 else "ip6", "filter"), place.descriptor, is_of_iptables=True)
+    table = NftFilter(TableName("ip" if version == 4 else "ip6", "filter"), place.descriptor, is_iptables_nft=True)
     subnet = V4 if version == 4 else V6
     fills = [
-        Fill(Hook.INPUT.weave_chain, input_rules("weave", SERVICES)),
-        Fill(Hook.FORWARD.weave_chain, forwarding_rules("weave", [subnet], ["docker0"])),
+        FillChain(Hook.INPUT.weave_chain, input_rules("weave", SERVICES)),
+        FillChain(Hook.FORWARD.weave_chain, forwarding_rules("weave", [subnet], ["docker0"])),
     ]
     trio.run(partial(table.change, fills))
     written = rules(pipe(place, [f"{program}-nft-save"]))

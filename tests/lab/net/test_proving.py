@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from weave.net import Datapath, VxlanProver
+from weave.net import Datapath, VxlanProber
 from weave.net.crypt.probing import LARGE_DROPPED
-from weave.net.vxlan_proof.proof import VxlanPath
+from weave.net.vxlan_probe.core import VxlanPath
 
 from .hosts import LAB, eventually, underlay
 
@@ -27,7 +27,7 @@ def test_probes_are_segmented_like_data_traffic(version: int, mtu: int, error: s
                 where = host.place.descriptor
                 path = await stack.enter_async_context(Datapath.open(host.config, netns=where))
                 await path.set_remotes([other.remote(version)])
-                prover = await stack.enter_async_context(VxlanProver.open(host.config, netns=where))
+                prover = await stack.enter_async_context(VxlanProber.open(host.config, netns=where))
                 prover.mark_broken([other.config.peer])
                 prover.set_paths({other.config.peer: VxlanPath(other.address(version), reachable=True)}, mtu)
                 nursery.start_soon(prover.run)

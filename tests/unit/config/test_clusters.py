@@ -7,7 +7,7 @@ import pytest
 from weave.config.settings import parse_settings
 from weave.errors import LocalError
 from weave.mesh.invitations import JoinSettings
-from weave.net.firewall.ruleset import masqueraded, nat_table
+from weave.net.firewall.ruleset import masqueraded_subnets, nat_table
 from weave.router.first_start import refuse_network_range
 from weave.router.invitation import shared_options
 
@@ -63,7 +63,7 @@ def test_other_clusters_are_exempt_from_masquerading() -> None:
     assert table is not None
     [chain] = table.chains
     assert chain.rules[0].startswith('oifname "weave" ip saddr 10.32.0.0/11 ip saddr != 10.32.0.0/13 accept')
-    assert masqueraded(rule.split('"')[-2] for rule in chain.rules) == {own}
+    assert masqueraded_subnets(rule.split('"')[-2] for rule in chain.rules) == {own}
 
 
 def test_kube_proxy_cannot_masquerade_packets_to_other_clusters() -> None:

@@ -29,7 +29,7 @@ from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
 from weave.ipam import Allocators, IpamService, Seed
 from weave.names import PeerName
-from weave.net import Attachment, AttachRequest, BridgeState, Endpoint, InsideState
+from weave.net import Attachment, AttachRequest, BridgeState, ContainerLinkState, Endpoint
 
 ME = PeerName("02:00:00:00:00:01")
 RANGE = ip_network("10.32.0.0/24")
@@ -123,12 +123,12 @@ class FakeKernel:
     def has_host_end(self, container: str, interface: str) -> bool:
         return (container, interface) in self.inside
 
-    async def inspect(self, container: str, interface: str, _netns: Path) -> InsideState | None:
+    async def inspect(self, container: str, interface: str, _netns: Path) -> ContainerLinkState | None:
         found = self._attachment(container, interface) if (container, interface) in self.inside else None
         return (
             None
             if found is None
-            else InsideState(
+            else ContainerLinkState(
                 found.mac, MTU, True, frozenset(found.addresses), frozenset(), found.host_interface, found.mac, True
             )
         )

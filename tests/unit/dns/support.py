@@ -10,7 +10,7 @@ import dns.rcode
 import dns.rdatatype
 
 from weave.dns import RecordStore
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.responder import ForwardedQuery, Responder
 from weave.names import PeerName
 
 ME = PeerName("7a:00:00:00:00:01")
@@ -59,7 +59,7 @@ def make_query(name: str, qtype: str = "A", **options: object) -> dns.message.Qu
 def ask(responder: Responder, name: str, qtype: str = "A", **options: object) -> dns.message.Message:
     """Return the reply to one datagram, as dnspython reads it."""
     query = make_query(name, qtype, **options)
-    reply = responder.datagram(query.to_wire(), CLIENT)
+    reply = responder.handle_datagram(query.to_wire(), CLIENT)
     assert isinstance(reply, bytes), "forwarded or ignored"
     return read(reply, query)
 
@@ -75,7 +75,7 @@ def read(reply: bytes, query: dns.message.Message) -> dns.message.Message:
 
 
 def is_forwarded(responder: Responder, name: str, qtype: str = "A") -> bool:
-    return isinstance(responder.datagram(make_query(name, qtype).to_wire(), CLIENT), AskUpstream)
+    return isinstance(responder.handle_datagram(make_query(name, qtype).to_wire(), CLIENT), ForwardedQuery)
 
 
 def records(message: dns.message.Message, section: str = "answer") -> list[str]:

@@ -10,7 +10,7 @@ from tests.unit.dns.support import CLIENT, RANGES, ask, make_query, rcode, read,
 from weave.dns.cluster.services import read_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.relay import servfail
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.responder import ForwardedQuery, Responder
 
 INSIDE = {"namespace": "default", "name": "inside", "external_name": "c1.weave.local"}
 
@@ -106,11 +106,11 @@ def test_aliases_in_a_circle_are_a_failure_and_not_the_end() -> None:
 def test_an_alias_of_an_alias_of_another_domain_is_asked_upstream_and_joined() -> None:
     query = make_query("far.default.svc.cluster.local", use_edns=0, payload=1232)
     responder = aliases(cluster_responder(), far="foo.default.svc.cluster.local")
-    forward = responder.datagram(query.to_wire(), CLIENT)
-    assert isinstance(forward, AskUpstream)
+    forward = responder.handle_datagram(query.to_wire(), CLIENT)
+    assert isinstance(forward, ForwardedQuery)
     upstream = dns.message.make_response(make_query("www.example.com", id=forward.query.id))
     upstream.answer = [dns.rrset.from_text("www.example.com.", 60, "IN", "A", "192.0.2.53")]
-    assert records(read(forward.finished(upstream.to_wire()), query)) == [
+    assert records(read(forward.client_reply(upstream.to_wire()), query)) == [
         "CNAME foo.default.svc.cluster.local.",
         "CNAME www.example.com.",
         "A 192.0.2.53",
@@ -122,26 +122,26 @@ def test_an_alias_is_all_for_who_wants_no_address() -> None:
         assert records(ask(cluster_responder(), "foo.default.svc.cluster.local", qtype)) == ["CNAME www.example.com."]
 
 
-def forwarded() -> tuple[dns.message.QueryMessage, AskUpstream]:
+def forwarded() -> tuple[dns.message.QueryMessage, ForwardedQuery]:
     query = make_query("Foo.default.svc.cluster.local", use_edns=0, payload=1232)
-    forward = cluster_responder().datagram(query.to_wire(), CLIENT)
-    assert isinstance(forward, AskUpstream)
+    forward = cluster_responder().handle_datagram(query.to_wire(), CLIENT)
+    assert isinstance(forward, ForwardedQuery)
     return query, forward
 
 
 def test_the_target_of_an_alias_is_asked_upstream_and_joined() -> None:
     query, forward = forwarded()
-    assert forward.query.folded == (b"www", b"example", b"com")
+    assert forward.query.lower_case_name == (b"www", b"example", b"com")
     upstream = dns.message.make_response(make_query("www.example.com", id=forward.query.id))
     upstream.answer = [
         dns.rrset.from_text("www.example.com.", 60, "IN", "CNAME", "edge.example.net."),
         dns.rrset.from_text("edge.example.net.", 30, "IN", "A", "192.0.2.53", "192.0.2.54"),
     ]
-    reply = read(forward.finished(upstream.to_wire()), query)
+    reply = read(forward.client_reply(upstream.to_wire()), query)
     assert sorted(records(reply)) == ["A 192.0.2.53", "A 192.0.2.54", "CNAME www.example.com."]
     assert [str(rrset.name) for rrset in reply.answer] == ["Foo.default.svc.cluster.local.", "www.example.com."]
 
 
 def test_an_alias_whose_target_cannot_be_asked_is_a_failure() -> None:
     query, forward = forwarded()
-    assert rcode(read(forward.finished(servfail(forward.query)), query)) == "SERVFAIL"
+    assert rcode(read(forward.client_reply(servfail(forward.query)), query)) == "SERVFAIL"

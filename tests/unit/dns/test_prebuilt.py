@@ -14,9 +14,9 @@ import pytest
 from tests.unit.dns.loopback import address_reply
 from tests.unit.dns.support import ME, RANGES, make_query, read, records, register, small_catalogue
 from weave.dns import limits, prebuilt
-from weave.dns.bursts import Bursts
-from weave.dns.prebuilt import PrebuiltTable
-from weave.dns.responder import LOOPBACK, AskUpstream, Responder
+from weave.dns.datagram_batch import DatagramBatch
+from weave.dns.prebuilt import NativeReplyCache
+from weave.dns.responder import LOOPBACK, ForwardedQuery, Responder
 
 SOURCE = Path(prebuilt.__file__).with_suffix(".c")
 
@@ -24,23 +24,23 @@ SOURCE = Path(prebuilt.__file__).with_suffix(".c")
 class Asked:
     """A responder with a table behind a socket, and its client."""
 
-    def __init__(self, family: int, address: str, table: PrebuiltTable) -> None:
+    def __init__(self, family: int, address: str, table: NativeReplyCache) -> None:
         self.server, self.client = (socket.socket(family, socket.SOCK_DGRAM) for _ in range(2))
         self.server.bind((address, 0))
         self.client.connect(self.server.getsockname())
         self.client.settimeout(5)
         self.record_store = small_catalogue()
         self.table = table
-        self.responder = Responder(self.record_store, clients=RANGES, table=table)
-        self.bursts = Bursts(self.server, table)
+        self.responder = Responder(self.record_store, clients=RANGES, native_cache=table)
+        self.bursts = DatagramBatch(self.server, table)
 
-    def ask(self, query: bytes, now: float = 0) -> bytes | AskUpstream | None:
+    def ask(self, query: bytes, now: float = 0) -> bytes | ForwardedQuery | None:
         """Return the reply to one datagram, from the library or from Python."""
         self.client.send(query)
         self.responder.refresh()
         for place, data, source in self.bursts.receive(now):
             assert data == query
-            reply = self.responder.datagram(data, source)
+            reply = self.responder.handle_datagram(data, source)
             if not isinstance(reply, bytes):
                 return reply
             self.bursts.reply(place, reply)
@@ -56,7 +56,7 @@ class Asked:
 
 @pytest.fixture(params=[(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")], ids=["IPv4", "IPv6"])
 def asked(request: pytest.FixtureRequest) -> Iterator[Asked]:
-    table = PrebuiltTable.create()
+    table = NativeReplyCache.create()
     if table is None:
         pytest.fail("weave was installed without its C library; remove .venv and run `make setup`")
     asked = Asked(*request.param, table)
@@ -122,7 +122,7 @@ def text_of(reply: bytes) -> list[str]:
 def test_the_table_answers_as_the_responder_alone(asked: Asked) -> None:
     alone = Responder(asked.record_store, clients=RANGES)
     for query in queries(random.Random(7)):
-        local, expected = asked.ask(query), alone.datagram(query, "127.0.0.1")
+        local, expected = asked.ask(query), alone.handle_datagram(query, "127.0.0.1")
         if not isinstance(expected, bytes):
             assert local == expected
             continue
@@ -130,13 +130,13 @@ def test_the_table_answers_as_the_responder_alone(asked: Asked) -> None:
         assert local[:12] == expected[:12]
         assert text_of(local) == text_of(expected)
     assert asked.responder.counts == alone.counts
-    assert asked.responder.prebuilt_hits > alone.prebuilt_hits
+    assert asked.responder.reply_cache_hits > alone.reply_cache_hits
 
 
 def test_the_table_answers_whatever_the_case_of_a_name(asked: Asked) -> None:
     assert asked.records(make_query("c1.weave.local.")) == ["A 10.32.0.1"]
     assert asked.records(make_query("C1.wEAVe.loCAL.")) == ["A 10.32.0.1"]
-    assert asked.responder.prebuilt_hits == 1
+    assert asked.responder.reply_cache_hits == 1
 
 
 def test_several_bursts_are_answered_before_python_has_to_act(asked: Asked) -> None:
@@ -172,10 +172,10 @@ def test_unauthorised_clients_get_no_prebuilt_reply(asked: Asked) -> None:
         (map(ip_network, no_networks), False),
         (map(ip_network, all_networks), True),
     ):
-        expected = next(hits) if is_served else asked.responder.prebuilt_hits
-        asked.table.admit(tuple(networks))
+        expected = next(hits) if is_served else asked.responder.reply_cache_hits
+        asked.table.set_client_acl(tuple(networks))
         asked.records(query)
-        assert asked.responder.prebuilt_hits == expected
+        assert asked.responder.reply_cache_hits == expected
 
 
 def test_a_forwarded_reply_is_kept_until_it_expires(asked: Asked) -> None:
@@ -183,11 +183,15 @@ def test_a_forwarded_reply_is_kept_until_it_expires(asked: Asked) -> None:
     data = query.to_wire()
     for address, until in (("192.0.2.1", 10), ("192.0.2.2", 20)):
         forward = asked.ask(data, until - 10)
-        assert isinstance(forward, AskUpstream)
-        asked.responder.keep_forwarded(forward, data, address_reply(query, address), until=until)
+        assert isinstance(forward, ForwardedQuery)
+        asked.responder.cache_forwarded(forward, data, address_reply(query, address), expires_at=until)
         assert asked.records(query, until - 0.1) == [f"A {address}"]
-    assert isinstance(asked.ask(data, 20), AskUpstream)
-    assert (asked.responder.forwarded_hits, asked.responder.counts.total(), asked.responder.prebuilt_hits) == (2, 0, 0)
+    assert isinstance(asked.ask(data, 20), ForwardedQuery)
+    assert (asked.responder.forwarded_hits, asked.responder.counts.total(), asked.responder.reply_cache_hits) == (
+        2,
+        0,
+        0,
+    )
 
 
 @pytest.mark.slow
@@ -196,12 +200,12 @@ def test_a_full_table_starts_again(asked: Asked) -> None:
     query = make_query("c1.weave.local.")
     for number in range(1000):
         name = f"n{number}.weave.local."
-        asked.table.keep(make_query(name).to_wire(), len(name) + 1, long, ("A", "NOERROR"))
+        asked.table.put(make_query(name).to_wire(), len(name) + 1, long, ("A", "NOERROR"))
         if number == 0:
             asked.records(query)
             asked.records(query)
-    assert asked.responder.prebuilt_hits == 1
+    assert asked.responder.reply_cache_hits == 1
     asked.records(query)
-    assert asked.responder.prebuilt_hits == 1, "dropped with all others"
+    assert asked.responder.reply_cache_hits == 1, "dropped with all others"
     asked.records(query)
-    assert asked.responder.prebuilt_hits == 2
+    assert asked.responder.reply_cache_hits == 2

@@ -207,7 +207,7 @@ class CatalogueMachine(RuleBasedStateMachine):
     def nothing_is_left_behind(self) -> None:
         if not self.model:
             assert not self.record_store._nodes
-            assert not self.record_store._below
+            assert not self.record_store._subtree_counts
 
 
 TestCatalogue = pytest.mark.slow(CatalogueMachine.TestCase)

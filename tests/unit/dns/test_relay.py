@@ -22,7 +22,7 @@ from weave.dns.relay import (
     servfail,
     upstream_query,
 )
-from weave.dns.reply_cache import ReplyCache
+from weave.dns.upstream_cache import UpstreamCache
 
 IDENT = 0xBEEF
 
@@ -219,8 +219,8 @@ def test_servfail_keeps_question_and_opt() -> None:
 
 
 def test_the_cache_forgets_in_time_and_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weave.dns.reply_cache.MAX_CACHED_REPLIES", 3)
-    cache, query = ReplyCache(), make_query("example.com.")
+    monkeypatch.setattr("weave.dns.upstream_cache.MAX_CACHED_REPLIES", 3)
+    cache, query = UpstreamCache(), make_query("example.com.")
     reply = taken(query, answered(query, "example.com. 60 A 192.0.2.1"))
     for number in range(5):
         cache.put((b"%d" % number, 0, False), reply, 100.0)
@@ -240,7 +240,7 @@ def test_the_cache_forgets_in_time_and_makes_room(monkeypatch: pytest.MonkeyPatc
     ],
 )
 def test_the_cache_keeps_no_truncated_large_or_mortal_reply(reply: UpstreamReply) -> None:
-    cache = ReplyCache()
+    cache = UpstreamCache()
     cache.put((b"", 0, False), reply, 0.0)
     assert len(cache) == 0
 

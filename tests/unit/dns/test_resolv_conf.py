@@ -29,21 +29,21 @@ def test_any_text_is_read(text: str) -> None:
 
 def test_servers_that_failed_are_asked_last_for_a_while() -> None:
     servers = UpstreamServers()
-    assert servers.use(("a", "b", "c"))
-    assert not servers.use(("a", "b", "c"))
-    servers.failed("a", 100.0)
-    assert servers.order(100.0) == ["b", "c", "a"]
-    servers.failed("b", 105.0)
-    assert servers.order(106.0) == ["c", "a", "b"]
-    assert servers.order(111.0) == ["a", "c", "b"]
-    servers.succeeded("b")
-    assert servers.order(111.0) == ["a", "b", "c"]
+    assert servers.set_servers(("a", "b", "c"))
+    assert not servers.set_servers(("a", "b", "c"))
+    servers.mark_failed("a", 100.0)
+    assert servers.query_order(100.0) == ["b", "c", "a"]
+    servers.mark_failed("b", 105.0)
+    assert servers.query_order(106.0) == ["c", "a", "b"]
+    assert servers.query_order(111.0) == ["a", "c", "b"]
+    servers.mark_succeeded("b")
+    assert servers.query_order(111.0) == ["a", "b", "c"]
 
 
 def test_our_own_addresses_are_never_asked() -> None:
     servers = UpstreamServers()
-    servers.use(("10.32.0.1", "192.0.2.1"))
-    assert servers.avoid({"10.32.0.1"})
+    servers.set_servers(("10.32.0.1", "192.0.2.1"))
+    assert servers.exclude({"10.32.0.1"})
     assert servers.servers == ("192.0.2.1",)
-    assert servers.avoid(())
+    assert servers.exclude(())
     assert servers.servers == ("10.32.0.1", "192.0.2.1")

@@ -23,7 +23,7 @@ from tests.unit.dns.support import (
     small_responder,
 )
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_PREBUILT_REPLIES, MAX_ROTATIONS
-from weave.dns.responder import AskUpstream, Responder
+from weave.dns.responder import ForwardedQuery, Responder
 from weave.names import PeerName
 
 SOA = ["SOA ns.weave.local. hostmaster.weave.local. 12 3600 600 86400 1"]
@@ -113,7 +113,7 @@ def test_answers(case: Case, edns: int) -> None:
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_streams_get_the_same_as_datagrams(case: Case) -> None:
     query = make_query(case.name, case.qtype)
-    reply = small_responder().stream(query.to_wire(), CLIENT)
+    reply = small_responder().handle_stream(query.to_wire(), CLIENT)
     assert isinstance(reply, bytes)
     message = read(reply, query)
     assert (rcode(message), records(message)) == (case.rcode, case.answer)
@@ -172,26 +172,26 @@ def test_a_prebuilt_reply_dies_with_the_generation() -> None:
     query = make_query("v4.weave.local.")
 
     def answer() -> list[str]:
-        reply = responder.datagram(query.to_wire(), "127.0.0.1")
+        reply = responder.handle_datagram(query.to_wire(), "127.0.0.1")
         assert isinstance(reply, bytes)
         return records(read(reply, query))
 
     assert answer() == answer() == ["A 10.32.0.4"]
-    assert responder.prebuilt_hits == 1
+    assert responder.reply_cache_hits == 1
     register(record_store, PeerName("7a:00:00:00:00:01"), "v4.weave.local.", "10.32.0.5")
     assert sorted(answer()) == ["A 10.32.0.4", "A 10.32.0.5"]
     record_store.reachable(frozenset())
     assert len(answer()) == 2
     assert responder.counts["A", "NOERROR"] == 4
-    assert responder.prebuilt_hits == 1
+    assert responder.reply_cache_hits == 1
 
 
 @pytest.mark.slow
 def test_prebuilt_replies_are_bounded() -> None:
     responder = small_responder()
     for number in range(MAX_PREBUILT_REPLIES + 10):
-        responder.datagram(PLAIN[:12] + b"\5%05d" % number + PLAIN[15:], CLIENT)
-        assert len(responder._prebuilt) <= MAX_PREBUILT_REPLIES
+        responder.handle_datagram(PLAIN[:12] + b"\5%05d" % number + PLAIN[15:], CLIENT)
+        assert len(responder._reply_cache) <= MAX_PREBUILT_REPLIES
     assert responder.counts["A", "NXDOMAIN"] == MAX_PREBUILT_REPLIES + 10
 
 
@@ -201,9 +201,9 @@ def test_the_octets_of_prebuilt_replies_are_bounded(monkeypatch: pytest.MonkeyPa
     responder = large_responder()
     for number in range(queries):
         query = make_query("big.weave.local.", use_edns=0, payload=EDNS_UDP_BYTES + number)
-        reply = responder.datagram(query.to_wire(), CLIENT)
+        reply = responder.handle_datagram(query.to_wire(), CLIENT)
         assert isinstance(reply, bytes)
-        assert 1 <= len(responder._prebuilt) <= bound // (MAX_ROTATIONS * len(reply[2:]))
+        assert 1 <= len(responder._reply_cache) <= bound // (MAX_ROTATIONS * len(reply[2:]))
     assert responder.counts["A", "NOERROR"] == queries
 
 
@@ -211,8 +211,8 @@ def test_the_octets_of_prebuilt_replies_are_bounded(monkeypatch: pytest.MonkeyPa
 def test_unauthorised_clients_are_refused_even_prebuilt_replies(name: str) -> None:
     responder = small_responder()
     query = make_query(name)
-    responder.datagram(query.to_wire(), CLIENT)
-    reply = responder.datagram(query.to_wire(), STRANGER)
+    responder.handle_datagram(query.to_wire(), CLIENT)
+    reply = responder.handle_datagram(query.to_wire(), STRANGER)
     assert isinstance(reply, bytes)
     message = read(reply, query)
     assert (rcode(message), records(message), records(message, "authority")) == ("REFUSED", [], [])
@@ -221,13 +221,13 @@ def test_unauthorised_clients_are_refused_even_prebuilt_replies(name: str) -> No
 def test_who_is_served_can_change() -> None:
     responder = small_responder()
     query = make_query("c1.weave.local.").to_wire()
-    responder.datagram(query, CLIENT)
-    responder.serve(())
-    refused = responder.datagram(query, CLIENT)
+    responder.handle_datagram(query, CLIENT)
+    responder.set_client_acl(())
+    refused = responder.handle_datagram(query, CLIENT)
     assert isinstance(refused, bytes)
     assert rcode(dns.message.from_wire(refused)) == "REFUSED"
     for local in ("127.0.0.1", "127.1.2.3", "::1"):
-        assert isinstance(responder.datagram(query, local), bytes)
+        assert isinstance(responder.handle_datagram(query, local), bytes)
 
 
 def test_other_classes_are_refused() -> None:
@@ -254,7 +254,7 @@ def test_rd_is_repeated() -> None:
     query = make_query("c1.weave.local.")
     for flags in (0, RD):
         query.flags = dns.flags.Flag(flags)
-        reply = small_responder().datagram(query.to_wire(), CLIENT)
+        reply = small_responder().handle_datagram(query.to_wire(), CLIENT)
         assert isinstance(reply, bytes)
         assert has_flag(read(reply, query), RD) == bool(flags)
 
@@ -292,7 +292,7 @@ def _with(data: bytes, at: int, value: int, size: int = 2) -> bytes:
     ],
 )
 def test_malformed_queries_get_an_error_and_nothing_else(data: bytes, expected: str) -> None:
-    reply = small_responder().datagram(data, CLIENT)
+    reply = small_responder().handle_datagram(data, CLIENT)
     assert isinstance(reply, bytes)
     message = dns.message.from_wire(reply)
     assert (rcode(message), message.id, message.opcode()) == (expected, int.from_bytes(data[:2]), data[2] >> 3 & 15)
@@ -302,14 +302,14 @@ def test_malformed_queries_get_an_error_and_nothing_else(data: bytes, expected: 
 @pytest.mark.parametrize("data", [b"", PLAIN[:11], _with(PLAIN, 2, 0x8000)], ids=["nothing", "half", "a reply"])
 def test_what_is_no_query_gets_no_reply(data: bytes) -> None:
     responder = small_responder()
-    assert responder.datagram(data, CLIENT) is None
+    assert responder.handle_datagram(data, CLIENT) is None
     assert responder.ignored.total() == 1
 
 
 def test_a_query_signed_with_tsig_is_read_past_it() -> None:
     tsig = b"\3key\0" + bytes.fromhex("00fa00ff00000000 001d") + b"\x08hmac-md5\0" + bytes(19)
     data = _with(PLAIN + OPT + tsig, 10, 2)
-    reply = small_responder().datagram(data, CLIENT)
+    reply = small_responder().handle_datagram(data, CLIENT)
     assert isinstance(reply, bytes)
     assert rcode(dns.message.from_wire(reply)) in ("NOERROR", "FORMERR")
 
@@ -317,9 +317,9 @@ def test_a_query_signed_with_tsig_is_read_past_it() -> None:
 def test_labels_with_dots_and_binary_octets_are_names_of_their_own() -> None:
     for label in (b"c1.weave", b"\xff\x00", b"c1\\"):
         data = PLAIN[:12] + bytes((len(label),)) + label + b"\5local\0" + PLAIN[-4:]
-        assert isinstance(small_responder().datagram(data, CLIENT), AskUpstream)
+        assert isinstance(small_responder().handle_datagram(data, CLIENT), ForwardedQuery)
         data = PLAIN[:12] + bytes((len(label),)) + label + PLAIN[15:]
-        reply = small_responder().datagram(data, CLIENT)
+        reply = small_responder().handle_datagram(data, CLIENT)
         assert isinstance(reply, bytes)
         assert rcode(dns.message.from_wire(reply)) == "NXDOMAIN"
 
@@ -339,7 +339,7 @@ def large_responder(addresses: int = 120) -> Responder:
 def test_udp_replies_keep_what_fits_and_set_the_tc_bit(payload: int | None) -> None:
     edns = {"use_edns": -1} if payload is None else {"use_edns": 0, "payload": payload}
     query = make_query("big.weave.local.", "A", **edns)
-    data = large_responder().datagram(query.to_wire(), CLIENT)
+    data = large_responder().handle_datagram(query.to_wire(), CLIENT)
     assert isinstance(data, bytes)
     limit = min(max(payload or 512, 512), 1232)
     assert limit - 16 < len(data) <= limit
@@ -351,7 +351,7 @@ def test_udp_replies_keep_what_fits_and_set_the_tc_bit(payload: int | None) -> N
 def test_every_size_at_which_the_answer_changes() -> None:
     for count in range(25, 32):
         query = make_query("big.weave.local.", "A", use_edns=-1)
-        data = large_responder(count).datagram(query.to_wire(), CLIENT)
+        data = large_responder(count).handle_datagram(query.to_wire(), CLIENT)
         assert isinstance(data, bytes)
         fitting = min(count, (512 - 12 - 21) // 16)
         assert len(records(read(data, query))) == fitting
@@ -360,7 +360,7 @@ def test_every_size_at_which_the_answer_changes() -> None:
 
 def test_streams_get_everything() -> None:
     query = make_query("big.weave.local.", "A", use_edns=-1)
-    data = large_responder().stream(query.to_wire(), CLIENT)
+    data = large_responder().handle_stream(query.to_wire(), CLIENT)
     assert isinstance(data, bytes)
     assert len(records(read(data, query))) == 120
     assert not has_flag(read(data, query), TC)
@@ -377,6 +377,6 @@ def test_the_name_of_the_server_is_where_it_listens() -> None:
     record_store.serve_at([ip_address("10.32.0.1")])
     responder = Responder(record_store, clients=())
     query = make_query("ns.weave.local.")
-    reply = responder.datagram(query.to_wire(), "127.0.0.1")
+    reply = responder.handle_datagram(query.to_wire(), "127.0.0.1")
     assert isinstance(reply, bytes)
     assert records(read(reply, query)) == ["A 10.32.0.1"]

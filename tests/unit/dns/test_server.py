@@ -16,7 +16,7 @@ from tests.unit.dns.loopback import SERVER, Served, address_reply, running_serve
 from tests.unit.dns.support import ME, has_flag, make_query, rcode, records, register, small_catalogue
 from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.dns.limits import BIND_RETRY_MAX_S, UDP_BURST
-from weave.dns.listen_address import ListenAddress, Sockets, bind
+from weave.dns.listen_address import ListenAddress, ListenSockets, bind
 
 
 async def send_framed(stream: trio.SocketStream, *queries: dns.message.Message) -> None:
@@ -256,7 +256,7 @@ def test_an_address_in_use_is_reported_and_retried(tmp_path: Path, monkeypatch: 
 def test_an_address_that_was_taken_for_hours_is_served_once_it_is_free() -> None:
     address = ip_address("127.0.0.7")
 
-    async def serve(_sockets: Sockets) -> None:
+    async def serve(_sockets: ListenSockets) -> None:
         await trio.sleep_forever()
 
     async def main() -> None:
@@ -317,7 +317,7 @@ def test_failed_sockets_are_recreated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weave.dns.listen_address.BIND_RETRY_S", 0.001)
     served: list[int] = []
 
-    async def serve(sockets: Sockets) -> None:
+    async def serve(sockets: ListenSockets) -> None:
         served.append(sockets.udp.fileno())
         if len(served) < 5:
             async with trio.open_nursery() as nursery:

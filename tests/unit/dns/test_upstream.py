@@ -25,9 +25,9 @@ from tests.unit.dns.loopback import (
     until,
 )
 from tests.unit.dns.support import has_flag, make_query, rcode, records
-from weave.dns.listen_address import Sockets, bind
+from weave.dns.listen_address import ListenSockets, bind
 from weave.dns.message import parse_query
-from weave.dns.upstream import Upstream
+from weave.dns.upstream import Forwarder
 
 
 @pytest.fixture(autouse=True)
@@ -118,8 +118,8 @@ def test_an_error_that_comes_together_with_an_answer_is_ignored(tmp_path: Path) 
     resolv_conf.write_text(f"nameserver {UPSTREAMS[0]}\nnameserver {UPSTREAMS[1]}\n")
     query = make_query("example.com.")
 
-    async def main(good: Sockets, bad: Sockets) -> None:
-        upstream = Upstream(resolv_conf, Random(1), port=good.udp.getsockname()[1])
+    async def main(good: ListenSockets, bad: ListenSockets) -> None:
+        upstream = Forwarder(resolv_conf, Random(1), port=good.udp.getsockname()[1])
 
         async def ask() -> None:
             reply = await upstream.resolve(parse_query(query.to_wire()), 512)
@@ -267,7 +267,7 @@ async def test_questions_in_flight_are_bounded(tmp_path: Path, monkeypatch: pyte
         assert answers == ["SERVFAIL"] * 8
         assert served.server.counters()["dropped_forwarded"] == 4
         assert len(served.fakes[0].queries) >= 4
-        assert served.server._waiting == 0
+        assert served.server._pending_forwards == 0
 
 
 async def test_silent_servers_use_no_more_sockets_than_the_budget(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.net.altered_entries import AlteredEntries
+from weave.net.altered_entries import EntryDrift
 from weave.net.model import Mac, Packed
 from weave.netlink.codec import KernelReply, attribute, u8, u32
 from weave.netlink.constants import (
@@ -33,13 +33,13 @@ class Entries:
     def neighbour(self, address: Packed) -> Mac | None:
         return OWNED if address == HELD else None
 
-    def has_forward(self, mac: Mac, vtep: Packed | None) -> bool:
+    def has_fdb_entry(self, mac: Mac, vtep: Packed | None) -> bool:
         return mac == OWNED and vtep in (None, PEER)
 
 
 def is_altered(*notices: KernelReply) -> bool:
     """Say whether anything is altered after these notices."""
-    altered = AlteredEntries(Entries())
+    altered = EntryDrift(Entries())
     for notice in notices:
         altered.process(notice, BRIDGE, frozenset({VXLAN}))
     return bool(altered)

@@ -13,7 +13,7 @@ from weave.addresses import mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.names import PeerName
 from weave.net.direct import service
-from weave.net.direct.devices import injector
+from weave.net.direct.devices import ensure_injector
 from weave.net.direct.lan import has_device, route_to
 from weave.net.direct.table import LanRoute
 from weave.net.model import DatapathConfig
@@ -72,7 +72,7 @@ def test_rules_for_a_removed_nic_are_dropped() -> None:
 
 def test_the_router_survives_if_another_program_removes_its_devices_at_once() -> None:
     with pytest.raises(EnvironmentFailure, match="another program"):
-        injector(netlink(None), DatapathConfig(PeerName(MAC)), 3)
+        ensure_injector(netlink(None), DatapathConfig(PeerName(MAC)), 3)
 
 
 def test_router_survives_failed_removal_of_stale_rules(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,18 +3,18 @@
 from ipaddress import ip_address, ip_interface, ip_network
 
 from weave.names import PeerName
-from weave.net.direct.containers import Change, DirectContainers
-from weave.net.direct.lan import DirectPeer, why_distrusted
+from weave.net.direct.containers import DirectContainers, MapUpdate
+from weave.net.direct.lan import DirectPeer, untrusted_reason
 from weave.net.direct.limits import ELIGIBLE_AFTER_S
 from weave.net.direct.service import DirectLinks
-from weave.net.direct.table import LanRoute, Rules, direct_table
+from weave.net.direct.table import DirectRuleInputs, LanRoute, direct_table
 from weave.net.model import DatapathConfig, Endpoint, Mac, Packed
 from weave.nft.table import replacement
 
 PEER = PeerName("02:00:00:00:00:0b")
 LAN = ip_network("192.0.2.0/24")
 ROUTE = LanRoute("eth0", 2, ip_address("192.0.2.1"), "02:00:00:00:01:01", "02:00:00:00:01:02")
-RULES = Rules(
+RULES = DirectRuleInputs(
     "02:00:00:00:00:0a", (("vxlan-6784", 7),), 9, (ip_network("10.32.0.0/12"), ip_network("fd00::/64")), {PEER: ROUTE}
 )
 HERE = Mac(b"\2\0\0\0\0\6")
@@ -26,15 +26,15 @@ def test_announced_containers_get_packets_directly_after_a_while() -> None:
     endpoint = Endpoint("02:00:00:00:00:05", addresses, "c5", "ethwe", PEER)
     host = Endpoint(PEER, (ip_interface("10.32.0.9/12"),), "weave:expose", "weave", PEER)
     containers.set_endpoints([endpoint, host], 0.0)
-    assert containers.change([PEER], {}, ELIGIBLE_AFTER_S / 2).added == []
+    assert containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S / 2).added == []
     assert containers.next_eligible_at(1.0) == ELIGIBLE_AFTER_S
-    found = containers.change([PEER], {}, ELIGIBLE_AFTER_S)
+    found = containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S)
     assert [item.name for item in found.added] == ["remote4", "remote6"]  # no external or host address
-    text = replacement(direct_table(RULES, {}, containers.remote()))
+    text = replacement(direct_table(RULES, {}, containers.remote_elements()))
     assert "remote4 { 02:00:00:00:00:05 . 10.32.0.5 : goto to-02000000000b }" in text
     assert all(f"chain {item.goto} {{" in text and f"map {item.name} {{" in text for item in found.added)
-    assert containers.change([PEER], {}, ELIGIBLE_AFTER_S) == Change([], [])
-    assert [item.key for item in containers.change([], {}, ELIGIBLE_AFTER_S).removed] == [
+    assert containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S) == MapUpdate([], [])
+    assert [item.key for item in containers.plan_update([], {}, ELIGIBLE_AFTER_S).removed] == [
         item.key for item in found.added
     ]
 
@@ -43,24 +43,24 @@ def test_addresses_of_this_host_are_never_sent_away() -> None:
     containers = DirectContainers(RULES.networks)
     address = ip_interface("10.32.0.5/12")
     containers.set_endpoints([Endpoint("02:00:00:00:00:05", (address,), "c5", "ethwe", PEER)], 0.0)
-    found = containers.change([PEER], {Packed(address.packed): HERE}, ELIGIBLE_AFTER_S)
+    found = containers.plan_update([PEER], {Packed(address.packed): HERE}, ELIGIBLE_AFTER_S)
     assert [(item.name, item.value) for item in found.added] == [("local4", HERE)]
     assert f"local4 {{ 10.32.0.5 : {HERE.hex(':')} }}" in replacement(direct_table(RULES, containers.local, []))
 
 
 def test_table_has_no_hook_without_peers() -> None:
-    text = direct_table(Rules(RULES.bridge_mac, RULES.tunnels, 9, RULES.networks, {}), {}, []).structure
+    text = direct_table(DirectRuleInputs(RULES.bridge_mac, RULES.tunnels, 9, RULES.networks, {}), {}, []).structure
     assert "hook" not in text
 
 
 def test_both_hosts_must_allow_the_lan() -> None:
     wide, other = ip_network("192.0.0.0/16"), ip_network("198.51.100.0/24")
     peer = ip_address("192.0.2.2")
-    assert why_distrusted(DirectPeer(peer, (LAN,), (other, wide), is_reachable=True), ROUTE.source) == ""
-    assert "this host" in why_distrusted(DirectPeer(peer, (other,), (LAN,), is_reachable=True), ROUTE.source)
-    assert "that host" in why_distrusted(DirectPeer(peer, (LAN,), (), is_reachable=True), ROUTE.source)
+    assert untrusted_reason(DirectPeer(peer, (LAN,), (other, wide), is_reachable=True), ROUTE.source) == ""
+    assert "this host" in untrusted_reason(DirectPeer(peer, (other,), (LAN,), is_reachable=True), ROUTE.source)
+    assert "that host" in untrusted_reason(DirectPeer(peer, (LAN,), (), is_reachable=True), ROUTE.source)
     half = ip_network("192.0.2.2/32")  # only one of the two addresses
-    assert "this host" in why_distrusted(DirectPeer(peer, (half,), (LAN,), is_reachable=True), ROUTE.source)
+    assert "this host" in untrusted_reason(DirectPeer(peer, (half,), (LAN,), is_reachable=True), ROUTE.source)
 
 
 async def test_removed_peer_has_a_reason() -> None:

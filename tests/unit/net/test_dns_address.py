@@ -38,7 +38,9 @@ def test_listening_local_router_has_priority() -> None:
 
 
 def test_kernel_without_nft_socket_forwards_only_the_second_address() -> None:
-    assert all("169.254.253.54" in rule for _, rule in rules(forwarding_table(ADDRESSES, SERVERS, finds_sockets=False)))
+    assert all(
+        "169.254.253.54" in rule for _, rule in rules(forwarding_table(ADDRESSES, SERVERS, has_socket_match=False))
+    )
 
 
 def test_other_servers_change_the_table() -> None:

@@ -13,10 +13,10 @@ from weave.net.host_firewall.firewalld import (
     ZONE,
     desired_files,
     is_in_a_zone,
+    parse_settings,
     plan_files,
-    read_listed,
+    runtime_only_settings,
     subnets_of_podman,
-    unsaved,
 )
 from weave.net.host_firewall.firewalld_files import Firewalld
 from weave.net.model import OpenPort
@@ -97,10 +97,10 @@ RULE = '\n\trule family="ipv4" source address="192.0.2.7" drop'
 )
 def test_what_others_set_at_run_time_is_found(changed, lost):
     running, permanent = (
-        read_listed("zone", ZONES.format(**settings)) for settings in ({**PERMANENT, **changed}, PERMANENT)
+        parse_settings("zone", ZONES.format(**settings)) for settings in ({**PERMANENT, **changed}, PERMANENT)
     )
     podman = subnets_of_podman('[{"subnets": [{"subnet": "10.88.0.0/16", "gateway": "10.88.0.1"}]}]')
-    assert unsaved(running, permanent, podman) == lost
+    assert runtime_only_settings(running, permanent, podman) == lost
 
 
 FIREWALL_CMD = """#!/bin/sh

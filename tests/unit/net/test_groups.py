@@ -5,9 +5,9 @@ from ipaddress import ip_address
 import pytest
 
 from weave.names import PeerName
-from weave.net.bridge.groups import BLACK_HOLE, copies, is_pruned, mac_of
-from weave.net.model import SLEEVE, Forwarding, Mac, Packed
-from weave.net.plan import plan_copies
+from weave.net.bridge.groups import BLACK_HOLE, is_pruned, mac_of, multicast_entries
+from weave.net.model import SLEEVE, ForwardingEntries, Mac, Packed
+from weave.net.plan import plan_replication
 
 A, B, C = (PeerName(f"02:00:00:00:00:0{letter}") for letter in "abc")
 VTEPS = {A: Packed(bytes([192, 0, 2, 1])), B: Packed(bytes([192, 0, 2, 2])), C: SLEEVE}
@@ -41,24 +41,26 @@ def test_what_is_no_group_of_ip_is_not_pruned(mac: str) -> None:
 
 
 def test_members_alone_get_copies() -> None:
-    assert copies({GROUP: frozenset({B})}, VTEPS, [VTEPS[A], VTEPS[B]]) == {(GROUP, VTEPS[B])}
+    assert multicast_entries({GROUP: frozenset({B})}, VTEPS, [VTEPS[A], VTEPS[B]]) == {(GROUP, VTEPS[B])}
 
 
 def test_each_device_without_members_behind_it_sends_nowhere() -> None:
-    found = copies({GROUP: frozenset({B})}, VTEPS, [VTEPS[A], VTEPS[B], SIX])
+    found = multicast_entries({GROUP: frozenset({B})}, VTEPS, [VTEPS[A], VTEPS[B], SIX])
     assert found == {(GROUP, VTEPS[B]), (GROUP, BLACK_HOLE[6])}
-    assert copies({GROUP: frozenset()}, VTEPS, [VTEPS[A]]) == {(GROUP, BLACK_HOLE[4])}
+    assert multicast_entries({GROUP: frozenset()}, VTEPS, [VTEPS[A]]) == {(GROUP, BLACK_HOLE[4])}
 
 
 def test_peers_behind_the_sleeve_and_unknown_ones_need_no_entry() -> None:
     unknown_peer = PeerName("02:00:00:00:00:0d")
-    assert copies({GROUP: frozenset({A, C, unknown_peer})}, VTEPS, [VTEPS[A], VTEPS[B]]) == {(GROUP, VTEPS[A])}
-    assert copies({GROUP: frozenset({C})}, VTEPS, []) == set()
+    assert multicast_entries({GROUP: frozenset({A, C, unknown_peer})}, VTEPS, [VTEPS[A], VTEPS[B]]) == {
+        (GROUP, VTEPS[A])
+    }
+    assert multicast_entries({GROUP: frozenset({C})}, VTEPS, []) == set()
 
 
 def test_the_difference_is_added_and_removed() -> None:
-    before = Forwarding(frozenset(), {}, {}, frozenset({(GROUP, BLACK_HOLE[4])}))
+    before = ForwardingEntries(frozenset(), {}, {}, frozenset({(GROUP, BLACK_HOLE[4])}))
     after = frozenset({(GROUP, VTEPS[B])})
-    change = plan_copies(frozenset(), after, before)
-    assert (change.copies, change.stale_copies) == ([(GROUP, VTEPS[B])], [(GROUP, BLACK_HOLE[4])])
-    assert not plan_copies(frozenset(), before.copies, before)
+    change = plan_replication(frozenset(), after, before)
+    assert (change.multicast_entries, change.stale_multicast_entries) == ([(GROUP, VTEPS[B])], [(GROUP, BLACK_HOLE[4])])
+    assert not plan_replication(frozenset(), before.multicast_entries, before)

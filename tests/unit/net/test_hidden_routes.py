@@ -4,7 +4,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from weave.net.containers.hidden_routes import TABLE, plan_hiding, plan_showing
+from weave.net.containers.hidden_routes import TABLE, plan_hiding, plan_restoring
 from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.messages import add_route
 from weave.netlink.replies import read_route
@@ -21,7 +21,7 @@ ROUTES = [
 )
 def test_routes_that_overlap_a_subnet_are_hidden_and_come_back(subnet: str, expected: list[str]) -> None:
     hidden = plan_hiding(ROUTES, ip_network(subnet))
-    shown = plan_showing([*ROUTES, *(added.body for added, _ in hidden)])
+    shown = plan_restoring([*ROUTES, *(added.body for added, _ in hidden)])
     for steps, tables in ((hidden, (TABLE, RT_TABLE_MAIN)), (shown, (RT_TABLE_MAIN, TABLE))):
         for place, table in enumerate(tables):
             routes = [read_route(step[place].body) for step in steps]

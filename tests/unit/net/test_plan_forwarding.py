@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 from weave.names import PeerName
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
 from weave.net.limits import COMPARE_BATCH
-from weave.net.model import Endpoint, Forwarding, Mac, Packed
-from weave.net.plan import ForwardingChange, Local, joined, plan_copies
+from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed
+from weave.net.plan import ForwardingChange, LocalEntries, merge_changes, plan_replication
 
 A, B, UNKNOWN = PeerName("02:00:00:00:00:0a"), PeerName("02:00:00:00:00:0b"), PeerName("02:00:00:00:00:0c")
 MAC1, MAC2, MAC3 = (Mac(bytes([2, 0, 0, 0, 0, number])) for number in (1, 2, 3))
-NOTHING = Forwarding(frozenset(), {}, {})
+NOTHING = ForwardingEntries(frozenset(), {}, {})
 
 
 def packed(text: str) -> Packed:
@@ -29,7 +29,7 @@ def endpoint(mac: Mac, peer: PeerName | None, *addresses: str) -> Endpoint:
     return Endpoint(mac.hex(":"), tuple(map(ip_interface, addresses)), "c", "eth0", peer)
 
 
-def wanted(endpoints: Sequence[Endpoint], local: Local = NO_LOCAL) -> DesiredForwarding:
+def wanted(endpoints: Sequence[Endpoint], local: LocalEntries = NO_LOCAL) -> DesiredForwarding:
     """Return what is wanted once everything is named."""
     made = DesiredForwarding()
     made.set_vteps(VTEPS)
@@ -43,7 +43,7 @@ def set_endpoints(made: DesiredForwarding, endpoints: Sequence[Endpoint]) -> int
     return sum(1 for _ in made.set_endpoints(endpoints))
 
 
-def apply(change: ForwardingChange, state: Forwarding) -> Forwarding:
+def apply(change: ForwardingChange, state: ForwardingEntries) -> ForwardingEntries:
     """The kernel, in small."""
     floods = (state.floods | set(change.floods)) - set(change.stale_floods)
     tunnels = {**state.tunnels, **dict(change.tunnels)}
@@ -53,14 +53,14 @@ def apply(change: ForwardingChange, state: Forwarding) -> Forwarding:
     neighbours = {**state.neighbours, **dict(change.neighbours)}
     for ip, _ in change.stale_neighbours:
         del neighbours[ip]
-    return Forwarding(floods, tunnels, neighbours)
+    return ForwardingEntries(floods, tunnels, neighbours)
 
 
-def reached(made: DesiredForwarding, state: Forwarding = NOTHING) -> Forwarding:
+def reached(made: DesiredForwarding, state: ForwardingEntries = NOTHING) -> ForwardingEntries:
     """Return what the kernel has after the change that is wanted; then nothing is left to change."""
-    after = apply(joined(made.differences(state)), state)
-    made.clear_marks()
-    assert not joined(made.differences(after))
+    after = apply(merge_changes(made.differences(state)), state)
+    made.clear_dirty()
+    assert not merge_changes(made.differences(after))
     return after
 
 
@@ -75,7 +75,7 @@ def test_an_endpoint_of_a_peer_that_is_no_remote_gets_nothing() -> None:
 
 
 def test_no_peer_can_claim_what_is_on_this_host() -> None:
-    local = Local(frozenset({MAC1}), {packed("10.32.0.1"): MAC1}, frozenset({packed("10.32.0.9")}))
+    local = LocalEntries(frozenset({MAC1}), {packed("10.32.0.1"): MAC1}, frozenset({packed("10.32.0.9")}))
     claims = [endpoint(MAC1, A, "10.32.0.7/12"), endpoint(MAC2, A, "10.32.0.1/12", "10.32.0.9/12")]
     after = reached(wanted(claims, local))
     assert after.tunnels == {MAC2: packed("192.0.2.1")}
@@ -91,9 +91,11 @@ def test_of_two_claims_every_host_prefers_the_same() -> None:
 
 
 def test_adopted_entries_stay_until_remotes_and_endpoints_are_set() -> None:
-    left = Forwarding(frozenset(), {MAC1: packed("192.0.2.9"), MAC2: packed("192.0.2.9")}, {packed("10.32.0.1"): MAC1})
+    left = ForwardingEntries(
+        frozenset(), {MAC1: packed("192.0.2.9"), MAC2: packed("192.0.2.9")}, {packed("10.32.0.1"): MAC1}
+    )
     made = DesiredForwarding()
-    made.set_local(Local(frozenset({MAC2}), {}, frozenset()), [MAC2], ())
+    made.set_local(LocalEntries(frozenset({MAC2}), {}, frozenset()), [MAC2], ())
     after = reached(made, left)
     assert (after.tunnels, after.neighbours) == ({MAC1: packed("192.0.2.9")}, left.neighbours)
     made.set_vteps(VTEPS)
@@ -104,20 +106,20 @@ def test_adopted_entries_stay_until_remotes_and_endpoints_are_set() -> None:
 
 def test_detached_address_is_removed_before_peers_are_set() -> None:
     made, address, other = DesiredForwarding(), packed("10.32.0.1"), packed("10.40.0.1")
-    state = Forwarding(frozenset(), {}, {address: MAC1, other: MAC2})
+    state = ForwardingEntries(frozenset(), {}, {address: MAC1, other: MAC2})
     made.set_local(NO_LOCAL, (MAC1,), (address,))
-    assert apply(joined(made.differences(state)), state).neighbours == {other: MAC2}
+    assert apply(merge_changes(made.differences(state)), state).neighbours == {other: MAC2}
 
 
 def test_a_mac_that_moves_to_the_other_family_leaves_its_old_device() -> None:
-    before = Forwarding(frozenset(), {MAC1: packed("192.0.2.1")}, {})
-    change = joined(wanted([endpoint(MAC1, B)]).differences(before))
+    before = ForwardingEntries(frozenset(), {MAC1: packed("192.0.2.1")}, {})
+    change = merge_changes(wanted([endpoint(MAC1, B)]).differences(before))
     assert (change.tunnels, change.stale_tunnels) == ([(MAC1, packed("2001:db8::2"))], [(MAC1, packed("192.0.2.1"))])
 
 
 def test_a_mac_that_moves_within_a_family_is_only_replaced() -> None:
-    before = Forwarding(frozenset(), {MAC1: packed("192.0.2.9")}, {})
-    assert joined(wanted([endpoint(MAC1, A)]).differences(before)).stale_tunnels == []
+    before = ForwardingEntries(frozenset(), {MAC1: packed("192.0.2.9")}, {})
+    assert merge_changes(wanted([endpoint(MAC1, A)]).differences(before)).stale_tunnels == []
 
 
 @pytest.mark.slow
@@ -134,11 +136,11 @@ def test_only_marked_entries_are_compared_in_batches() -> None:
     after = reached(made)
     assert len(after.tunnels) == len(crowd)
     set_endpoints(made, [endpoint(MAC1, B, "10.32.0.1/12"), *crowd[1:]])
-    change = joined(made.differences(after))
+    change = merge_changes(made.differences(after))
     assert change.tunnels == [(MAC1, VTEPS[B])]
     assert change.stale_neighbours == [(packed("10.33.0.0"), Mac(bytes.fromhex("0a0000000000")))]
     set_endpoints(made, crowd)
-    made.clear_marks()
+    made.clear_dirty()
     assert list(made.differences(after)) == [], "something is compared though nothing changed"
 
 
@@ -153,7 +155,7 @@ claims = st.lists(
     max_size=5,
 )
 locals_ = st.builds(
-    lambda mac, addresses, own: Local(
+    lambda mac, addresses, own: LocalEntries(
         frozenset({mac}), {packed(ip): mac for ip in addresses}, frozenset({packed(own)})
     ),
     macs,
@@ -162,7 +164,7 @@ locals_ = st.builds(
 )
 
 
-def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local: Local) -> Forwarding:
+def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local: LocalEntries) -> ForwardingEntries:
     """Return what is wanted by the rule, without an index."""
     tunnels: dict[Mac, Packed] = {}
     neighbours = dict(local.neighbours)
@@ -173,9 +175,9 @@ def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local
             continue
         tunnels[mac] = places[item.peer]
         for address in item.addresses:
-            if address.packed not in local.own:
+            if address.packed not in local.bridge_addresses:
                 neighbours.setdefault(Packed(address.packed), mac)
-    return Forwarding(frozenset(), tunnels, neighbours)
+    return ForwardingEntries(frozenset(), tunnels, neighbours)
 
 
 @pytest.mark.slow
@@ -190,7 +192,7 @@ def test_incremental_changes_converge_to_the_desired_state(steps: list[object]) 
         elif isinstance(step, list):
             endpoints = list({(item.peer, item.mac): item for item in step}.values())
             set_endpoints(made, endpoints)
-        elif isinstance(step, Local):
+        elif isinstance(step, LocalEntries):
             macs_, addresses = {*step.macs, *local.macs}, step.neighbours.keys() | local.neighbours.keys()
             local = step
             made.set_local(local, macs_, addresses)
@@ -200,5 +202,5 @@ def test_incremental_changes_converge_to_the_desired_state(steps: list[object]) 
 
 @given(st.frozensets(st.sampled_from(list(VTEPS.values()))), st.frozensets(st.sampled_from(list(VTEPS.values()))))
 def test_broadcasts_go_to_the_remotes_alone(after: frozenset[Packed], before: frozenset[Packed]) -> None:
-    change = plan_copies(after, frozenset(), Forwarding(before, {}, {}))
-    assert apply(change, Forwarding(before, {}, {})).floods == after
+    change = plan_replication(after, frozenset(), ForwardingEntries(before, {}, {}))
+    assert apply(change, ForwardingEntries(before, {}, {})).floods == after

@@ -9,7 +9,7 @@ from weave.net.firewall.port_guard import (
     SOURCES6,
     TARGETS6,
     GuardedPort,
-    checks_targets,
+    can_match_nd_target,
     elements,
     port_of,
     port_table,
@@ -23,7 +23,7 @@ NAME = b"vethwe1".ljust(16, b"\0")
 
 
 def text_of(*ports: GuardedPort, targets: bool = True) -> str:
-    return replacement(port_table(ports, targets=targets))
+    return replacement(port_table(ports, match_nd_target=targets))
 
 
 def test_a_port_is_admitted_with_its_mac_and_its_addresses() -> None:
@@ -78,9 +78,9 @@ def test_a_tag_hides_nothing() -> None:
     ],
 )
 def test_older_nft_cannot_check_advertised_targets(version: str, does: bool) -> None:
-    assert checks_targets(version) is does
+    assert can_match_nd_target(version) is does
     assert ("@th" in text_of(PORT, targets=does)) is does
 
 
 def test_ports_change_elements_only() -> None:
-    assert port_table([PORT]).digest == port_table([]).digest != port_table([], targets=False).digest
+    assert port_table([PORT]).digest == port_table([]).digest != port_table([], match_nd_target=False).digest

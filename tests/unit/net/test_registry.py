@@ -52,9 +52,9 @@ def test_indexes_match_the_records_and_report_every_change(steps: list[tuple[Key
         }
         pairs = registry.pairs.values()
         assert set(registry.macs) == {BRIDGE} | {item.mac for item in pairs}
-        assert registry.neighbours.keys() == {address for item in pairs for address in item.packed}
+        assert registry.neighbours.keys() == {address for item in pairs for address in item.packed_addresses}
         assert all(
-            any(address in item.packed and item.mac == mac for item in pairs)
+            any(address in item.packed_addresses and item.mac == mac for item in pairs)
             for address, mac in registry.neighbours.items()
         )
         changed_macs, changed_addresses = registry.take_changes()

@@ -5,12 +5,12 @@ from weave.net.repairs import MAX_REPAIRS, RECENT_S, Repairs
 
 def test_repairs_are_reported_until_they_expire() -> None:
     repairs = Repairs()
-    repairs.note("firewall", "left by an earlier router", 0)
+    repairs.record("firewall", "left by an earlier router", 0)
     repairs.is_started = True
     for at in (1.0, 5.0):
-        repairs.note("firewall", "dropped packets", at)
-    repairs.note("bridge", "was down", 9)
-    assert [(item.at, item.subject) for item in repairs.recent(10)] == [(9, "bridge"), (5, "firewall")]
+        repairs.record("firewall", "dropped packets", at)
+    repairs.record("bridge", "was down", 9)
+    assert [(item.repaired_at, item.subject) for item in repairs.recent(10)] == [(9, "bridge"), (5, "firewall")]
     assert [item.subject for item in repairs.recent(RECENT_S + 6)] == ["bridge"]
 
 
@@ -18,5 +18,5 @@ def test_number_of_repairs_is_bounded() -> None:
     repairs = Repairs()
     repairs.is_started = True
     for number in range(3 * MAX_REPAIRS):
-        repairs.note("bridge", str(number), number)
+        repairs.record("bridge", str(number), number)
     assert len(repairs.recent(0)) == MAX_REPAIRS

@@ -83,7 +83,10 @@ def test_an_underlay_of_ipv6_alone_costs_twenty_octets_more() -> None:
 def test_a_host_that_peers_may_reach_by_ipv6_leaves_room_for_that(given: list[str], sealing: int, mtu: int) -> None:
     both = [*ADDRESSES, Address(2, ip_interface("2001:db8::1/64"), 0)]
     for routes in ([], [default(2)]):
-        assert segment_mtu([LO, ETH], both, routes, OWN, advertised=[*map(ip_address, given)], sealing=sealing) == mtu
+        assert (
+            segment_mtu([LO, ETH], both, routes, OWN, advertised=[*map(ip_address, given)], encryption_overhead=sealing)
+            == mtu
+        )
     assert underlay_mtu([LO, ETH], both, [], OWN) == 1500
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.netlink import codec
-from weave.netlink.codec import GarbledNetlink, KernelReply
+from weave.netlink.codec import KernelReply, MalformedNetlink
 from weave.netlink.constants import NLM_F_ACK_TLVS, NLM_F_CAPPED, NLMSG_DONE, NLMSG_ERROR, NLMSGERR_ATTR_MSG
 
 
@@ -48,19 +48,19 @@ def test_a_datagram_cut_anywhere_but_between_messages_is_refused() -> None:
         if end in (0, 20):
             codec.split_datagram(data[:end])
             continue
-        with pytest.raises(GarbledNetlink):
+        with pytest.raises(MalformedNetlink):
             codec.split_datagram(data[:end])
 
 
 @pytest.mark.parametrize("size", [0, 3, 9, 0xFFFF])
 def test_an_attribute_that_claims_a_wrong_size_is_refused(size: int) -> None:
-    with pytest.raises(GarbledNetlink, match="attribute 5"):
+    with pytest.raises(MalformedNetlink, match="attribute 5"):
         codec.read_attributes(struct.pack("=HH", size, 5) + b"1234")
 
 
 @pytest.mark.parametrize("payload", [b"", b"123", b"12345678"])
 def test_a_number_of_a_wrong_size_is_refused(payload: bytes) -> None:
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         codec.read_u32(payload)
 
 
@@ -79,7 +79,7 @@ def test_done_message_reports_an_aborted_dump() -> None:
     assert codec.read_done(KernelReply(NLMSG_DONE, 0, 7, struct.pack("=i", -19))) == (19, "")
     body = struct.pack("=i", -2) + codec.text(NLMSGERR_ATTR_MSG, "FIB table does not exist")
     assert codec.read_done(KernelReply(NLMSG_DONE, NLM_F_ACK_TLVS, 7, body)) == (2, "FIB table does not exist")
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         codec.read_done(KernelReply(NLMSG_DONE, 0, 7, b""))
 
 

@@ -50,7 +50,7 @@ def test_options_of_a_port_and_its_alias_travel_together() -> None:
 
 
 @pytest.mark.parametrize(
-    ("build", "vtep"), [(messages.add_flood, V4), (messages.set_tunnel, V6), (messages.delete_tunnel, V4)]
+    ("build", "vtep"), [(messages.add_flood, V4), (messages.set_vxlan_fdb, V6), (messages.delete_vxlan_fdb, V4)]
 )
 def test_a_tunnel_entry_belongs_to_the_device(build: Callable[..., codec.Message], vtep: bytes) -> None:
     found = decoded("ndmsg", build(3, MAC, vtep))
@@ -60,7 +60,7 @@ def test_a_tunnel_entry_belongs_to_the_device(build: Callable[..., codec.Message
 
 
 def test_an_entry_of_the_bridge_never_ages() -> None:
-    found = decoded("ndmsg", messages.set_port_of(3, MAC))
+    found = decoded("ndmsg", messages.set_bridge_fdb(3, MAC))
     assert (found["family"], found["ifindex"], found["flags"]) == (nl.AF_BRIDGE, 3, nl.NTF_MASTER | nl.NTF_EXT_LEARNED)
 
 
@@ -93,7 +93,7 @@ def test_a_route_names_gateway_and_device(destination: IPv4Network | IPv6Network
 @pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])
 def test_route_lookup_uses_host_prefixes(address: str) -> None:
     source, destination = ip_address(address), ip_address(address) + 1
-    asked = decoded("rtmsg", messages.get_route(destination, source, arrives=7))
+    asked = decoded("rtmsg", messages.get_route(destination, source, ingress_index=7))
     assert (asked["dst_len"], asked["src_len"]) == (destination.max_prefixlen,) * 2
     assert (asked.get_attr("RTA_DST"), asked.get_attr("RTA_SRC")) == (str(destination), str(source))
     assert asked.get_attr("RTA_IIF") == 7

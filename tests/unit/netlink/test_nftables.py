@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.netlink.codec import GarbledNetlink, KernelReply, Message, attribute, frame, split_datagram
+from weave.netlink.codec import KernelReply, MalformedNetlink, Message, attribute, frame, split_datagram
 from weave.netlink.nftables import (
     ELEMENTS_PER_MESSAGE,
     NFPROTO_BRIDGE,
@@ -82,10 +82,10 @@ def test_garbled_notifications_are_rejected(data: bytes) -> None:
     for read in (lambda: [changed_table(notice) for notice in split_datagram(data)], lambda: read_table(data)):
         try:
             read()
-        except GarbledNetlink:
+        except MalformedNetlink:
             continue
 
 
 def test_an_attribute_that_claims_too_much_is_refused() -> None:
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         read_table(bytes(4) + b"\xff\xff\x01\x00")

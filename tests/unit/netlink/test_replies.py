@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from weave.addresses import mac_bytes
 from weave.netlink import codec, messages, replies
 from weave.netlink import constants as nl
-from weave.netlink.codec import GarbledNetlink
+from weave.netlink.codec import MalformedNetlink
 
 MAC = "02:11:22:33:44:55"
 LINK = (
@@ -33,7 +33,7 @@ LINK = (
 READERS: list[Callable[[bytes], object]] = [
     replies.read_link,
     replies.read_address,
-    replies.read_forward,
+    replies.read_fdb_entry,
     replies.read_neighbour,
     replies.read_route,
     replies.read_namespace_id,
@@ -53,7 +53,7 @@ def test_a_link_cut_anywhere_is_read_or_refused() -> None:
     for end in range(len(LINK)):
         try:
             replies.read_link(LINK[:end])
-        except GarbledNetlink:
+        except MalformedNetlink:
             continue
 
 
@@ -65,9 +65,9 @@ def test_an_address_is_read_as_it_was_added(text: str) -> None:
 
 def test_device_and_bridge_entries_are_distinguished() -> None:
     vtep = ip_address("2001:db8::9")
-    own = replies.read_forward(messages.set_tunnel(5, mac_bytes(MAC), vtep.packed).body)
+    own = replies.read_fdb_entry(messages.set_vxlan_fdb(5, mac_bytes(MAC), vtep.packed).body)
     assert (own.device, own.mac, own.vtep, own.in_bridge) == (5, MAC, vtep, False)
-    bridge = replies.read_forward(messages.set_port_of(5, mac_bytes(MAC)).body + codec.u32(nl.NDA_MASTER, 3))
+    bridge = replies.read_fdb_entry(messages.set_bridge_fdb(5, mac_bytes(MAC)).body + codec.u32(nl.NDA_MASTER, 3))
     assert (bridge.vtep, bridge.in_bridge, bridge.flags & nl.NTF_EXT_LEARNED) == (None, True, nl.NTF_EXT_LEARNED)
 
 
@@ -92,7 +92,7 @@ def test_a_namespace_without_an_id_is_none() -> None:
 def test_garbage_raises_one_error_only(data: bytes, reader: Callable[[bytes], object]) -> None:
     try:
         reader(data)
-    except GarbledNetlink:
+    except MalformedNetlink:
         return
 
 
@@ -125,5 +125,5 @@ def test_groups_are_read_by_port_and_routers_too(
 
 
 def test_a_member_that_is_cut_is_refused() -> None:
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         replies.read_groups(listed(1, bytes(20)))

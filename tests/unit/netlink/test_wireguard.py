@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from weave.netlink import codec, generic, wireguard
-from weave.netlink.codec import GarbledNetlink
+from weave.netlink.codec import MalformedNetlink
 from weave.netlink.wireguard import WireGuardDevice, WireGuardPeer, merge_devices, read_device
 
 FAMILY, NAME = 33, "weave-wg"
@@ -62,19 +62,21 @@ def test_many_peers_take_several_messages() -> None:
 
 @pytest.mark.parametrize("endpoint", [("192.0.2.7", 1), ("2001:db8::7", 65535)])
 def test_what_is_packed_is_read(endpoint: tuple[str, int]) -> None:
-    peer = WireGuardPeer(KEY, PSK, (ip_address(endpoint[0]), endpoint[1]), PEER.allowed | {ip_network("10.0.0.0/8")}, 3)
+    peer = WireGuardPeer(
+        KEY, PSK, (ip_address(endpoint[0]), endpoint[1]), PEER.allowed_ips | {ip_network("10.0.0.0/8")}, 3
+    )
     [message] = wireguard.set_peers(FAMILY, NAME, [peer])
     assert read_device(message.body).peers == (peer,)
 
 
 def test_a_peer_cut_in_two_answers_is_one() -> None:
     first = WireGuardDevice(
-        NAME, KEY, 6785, (PEER, WireGuardPeer(OTHER, allowed=frozenset({ip_network("fd77::8/128")})))
+        NAME, KEY, 6785, (PEER, WireGuardPeer(OTHER, allowed_ips=frozenset({ip_network("fd77::8/128")})))
     )
-    second = WireGuardDevice(NAME, b"", 0, (WireGuardPeer(OTHER, allowed=frozenset({ip_network("fd77::9/128")})),))
+    second = WireGuardDevice(NAME, b"", 0, (WireGuardPeer(OTHER, allowed_ips=frozenset({ip_network("fd77::9/128")})),))
     whole = merge_devices([first, second])
     assert whole is not None
-    assert (whole.port, len(whole.peers), len(whole.peers[1].allowed)) == (6785, 2, 2)
+    assert (whole.port, len(whole.peers), len(whole.peers[1].allowed_ips)) == (6785, 2, 2)
     assert merge_devices([]) is None
 
 
@@ -116,7 +118,7 @@ def test_a_device_without_a_key_has_none() -> None:
     ],
 )
 def test_nonsense_is_refused(attributes: bytes) -> None:
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         read_device(generic.GENERIC.pack(0, 1) + attributes)
 
 
@@ -129,5 +131,5 @@ def test_a_family_is_found_by_name() -> None:
     assert b"wireguard\0" in generic.get_family("wireguard").body
     answer = generic.GENERIC.pack(1, 2) + codec.u16(generic.CTRL_ATTR_FAMILY_ID, 33)
     assert generic.read_family(answer) == 33
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         generic.read_family(generic.GENERIC.pack(1, 2))

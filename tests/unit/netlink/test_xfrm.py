@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.netlink import codec, xfrm
-from weave.netlink.codec import GarbledNetlink, read_attributes
+from weave.netlink.codec import MalformedNetlink, read_attributes
 from weave.netlink.xfrm import Association, PolicyKey, PolicyState
 
 ONE, TWO = ip_address("192.0.2.1"), ip_address("192.0.2.2")
@@ -89,25 +89,25 @@ def test_removal_names_what_was_added() -> None:
 @pytest.mark.parametrize("hard", [True, False])
 def test_what_expires_is_named(hard: bool) -> None:
     state = xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body[: xfrm.STATE_BYTES]
-    assert xfrm.read_expire(state + bytes([hard]) + bytes(7)) == xfrm.Expired(ONE, TWO, 0x1234, hard)
+    assert xfrm.read_expire(state + bytes([hard]) + bytes(7)) == xfrm.SaExpired(ONE, TWO, 0x1234, hard)
 
 
 def test_what_lacks_is_named() -> None:
     selector = xfrm.set_policy(PolicyKey(True, ONE, TWO, 6784), 77).body[:56]
     body = bytes(24 + 16) + selector + bytes(xfrm.ACQUIRE_BYTES - 96)
-    assert xfrm.read_acquire(body) == xfrm.Acquire(ONE, TWO)
+    assert xfrm.read_acquire(body) == xfrm.SaAcquire(ONE, TWO)
 
 
 @pytest.mark.parametrize("read", [xfrm.read_association, xfrm.read_policy, xfrm.read_expire, xfrm.read_acquire])
 def test_what_is_cut_off_is_refused(read: object) -> None:
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         read(bytes(60))  # type: ignore[operator]
 
 
 def test_an_unknown_family_is_refused() -> None:
     body = bytearray(xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body)
     body[212] = 99
-    with pytest.raises(GarbledNetlink):
+    with pytest.raises(MalformedNetlink):
         xfrm.read_association(bytes(body))
 
 

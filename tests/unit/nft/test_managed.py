@@ -20,9 +20,9 @@ from weave.nft.table import (
     REVISION,
     Chain,
     NftSet,
-    Outline,
     Table,
-    Updates,
+    TableSchema,
+    UpdateMethod,
     deletion,
     has_elements,
     listed_elements,
@@ -38,20 +38,20 @@ def table(*peers: str, rule: str = "accept") -> Table:
         NAME,
         [
             NftSet("peers", "type ipv4_addr;", frozenset(peers)),
-            NftSet("seen", "type ipv4_addr; flags dynamic;", updates=Updates.DYNAMIC, former_names=("met",)),
+            NftSet("seen", "type ipv4_addr; flags dynamic;", update_method=UpdateMethod.DYNAMIC, former_names=("met",)),
         ],
         [Chain("check", [rule])],
     )
 
 
-def outline_of(loaded: Table) -> Outline:
-    return Outline(frozenset({"peers", "seen"}), {"check": 1, REVISION: 1}, loaded.digest)
+def table_schema_of(loaded: Table) -> TableSchema:
+    return TableSchema(frozenset({"peers", "seen"}), {"check": 1, REVISION: 1}, loaded.digest)
 
 
 class FakeKernel(Nftables):
     def __init__(self) -> None:
         super().__init__()
-        self.actual: Outline | None = None
+        self.actual: TableSchema | None = None
         self.stored: dict[str, list[str]] = {}
         self.log: list[str] = []
         self.refuses = "nothing"
@@ -76,10 +76,10 @@ class FakeKernel(Nftables):
             raise NetlinkFailure(purpose, ENOENT)
         self.log.append("netlink")
 
-    def outline(self, table: TableName) -> Outline | None:
+    def table_schema(self, table: TableName) -> TableSchema | None:
         return self.actual
 
-    async def is_filled(self, table: Table) -> bool:
+    async def has_elements(self, table: Table) -> bool:
         return False
 
     def keys(self, table: TableName, name: str) -> list[bytes]:
@@ -102,7 +102,7 @@ class Owner:
 
     async def start(self, nursery: trio.Nursery) -> None:
         await nursery.start(self.managed.run)
-        self.kernel.actual, self.kernel.stored = outline_of(table()), {"peers": ["10.0.0.1"]}
+        self.kernel.actual, self.kernel.stored = table_schema_of(table()), {"peers": ["10.0.0.1"]}
         self.kernel.log.clear()
 
 
@@ -123,7 +123,7 @@ async def test_elements_are_updated_by_difference(owner: Owner, autojump_clock: 
 
 
 async def test_restart_keeps_the_table_and_its_dynamic_elements(owner: Owner, autojump_clock: MockClock) -> None:
-    owner.kernel.actual = outline_of(table())
+    owner.kernel.actual = table_schema_of(table())
     await owner.managed.apply()
     assert owner.kernel.log == ["flush set inet test peers\nadd element inet test peers { 10.0.0.1 }\n"]
 
@@ -131,20 +131,20 @@ async def test_restart_keeps_the_table_and_its_dynamic_elements(owner: Owner, au
 async def test_upgrade_copies_renamed_dynamic_sets_in_the_same_transaction(
     owner: Owner, autojump_clock: MockClock
 ) -> None:
-    owner.kernel.actual, owner.kernel.stored = Outline(frozenset({"met"}), {"old": 3}), {"met": ["10.9.9.9"]}
+    owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"met"}), {"old": 3}), {"met": ["10.9.9.9"]}
     await owner.managed.apply()
     assert owner.kernel.log == [replacement(table("10.0.0.1")) + "add element inet test seen { 10.9.9.9 }\n"]
 
 
 async def test_elements_that_do_not_fit_do_not_block_the_table(owner: Owner, autojump_clock: MockClock) -> None:
-    owner.kernel.actual, owner.kernel.stored = Outline(frozenset({"met"})), {"met": ["fd00::9"]}
+    owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"met"})), {"met": ["fd00::9"]}
     owner.kernel.refuses = "fd00::9"
     await owner.managed.apply()
     assert owner.kernel.log == [replacement(table("10.0.0.1"))]
 
 
 async def test_table_stays_while_the_desired_state_is_unknown(owner: Owner, autojump_clock: MockClock) -> None:
-    owner.kernel.actual, owner.desired = Outline(), None
+    owner.kernel.actual, owner.desired = TableSchema(), None
     await owner.managed.apply()
     assert owner.kernel.log == []
     owner.desired = []

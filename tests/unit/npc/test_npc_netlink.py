@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.netlink.codec import GarbledNetlink, Message, attribute, frame
+from weave.netlink.codec import MalformedNetlink, Message, attribute, frame
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.npc.kernel.netlink import key_bytes, packed
 from weave.npc.kernel.reports import PAYLOAD, PREFIX, ULOG_PACKET, DeniedPacket, read_reports
@@ -39,7 +39,7 @@ def test_a_change_goes_to_the_tables_of_its_elements() -> None:
 
 @given(st.binary(max_size=80))
 def test_garbled_answers_are_refused(data: bytes) -> None:
-    with suppress(GarbledNetlink):
+    with suppress(MalformedNetlink):
         read_reports(data)
 
 

@@ -11,7 +11,7 @@ from weave.system.checksum import checksum, ones_complement_sum, with_checksum
 def test_the_example_of_the_standard():
     data = bytes.fromhex("0001f203f4f5f6f7")
     assert ones_complement_sum(data) == 0xDDF2
-    assert with_checksum(bytes(2) + data, at=0) == bytes.fromhex("220d") + data
+    assert with_checksum(bytes(2) + data, offset=0) == bytes.fromhex("220d") + data
 
 
 @given(st.binary(min_size=2, max_size=64).filter(any).map(lambda data: data + bytes(len(data) % 2)))
@@ -23,5 +23,7 @@ def test_checksum_adds_16_bit_words_with_carry(data):
 
 
 def test_data_with_its_checksum_adds_up():
-    assert checksum(with_checksum(bytes(2) + b"\xff\xff", at=0)) == 0
-    assert with_checksum(bytes(2) + b"data", at=0, pseudo=b"\x12\x34") != with_checksum(bytes(2) + b"data", at=0)
+    assert checksum(with_checksum(bytes(2) + b"\xff\xff", offset=0)) == 0
+    assert with_checksum(bytes(2) + b"data", offset=0, pseudo_header=b"\x12\x34") != with_checksum(
+        bytes(2) + b"data", offset=0
+    )

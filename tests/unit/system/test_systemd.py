@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.system.systemd import READY, keep_watchdog_quiet, notify, watchdog_interval
+from weave.system.systemd import READY, notify, ping_watchdog, watchdog_interval
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def test_an_unreachable_service_manager_is_not_an_error(tmp_path: Path, monkeypa
 
 async def _signs_of_life(manager: socket.socket, count: int) -> list[bytes]:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(keep_watchdog_quiet)
+        nursery.start_soon(ping_watchdog)
         with trio.fail_after(5):
             received = [await trio.to_thread.run_sync(manager.recv, 64) for _ in range(count)]
         nursery.cancel_scope.cancel()

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from weave.addresses import IPInterface
 from weave.cni.request import CniCall
 from weave.cni.result import Interface, Result, ResultRoute
-from weave.net import InsideState
+from weave.net import ContainerLinkState
 from weave.netlink.constants import RT_TABLE_MAIN
 
 
@@ -21,7 +21,7 @@ def container_interface(call: CniCall, result: Result) -> Interface | None:
     return None
 
 
-def differences(call: CniCall, result: Result, actual: InsideState | None, *, segment_mtu: int) -> list[str]:
+def differences(call: CniCall, result: Result, actual: ContainerLinkState | None, *, segment_mtu: int) -> list[str]:
     """Return a message for each difference between the container's interface and the result of CNI ADD.
 
     A changed MTU is not reported if it equals the current overlay MTU.

@@ -14,7 +14,7 @@ from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.errors import LocalError, WeaveError
 from weave.labels import check_labels
-from weave.net import Endpoint, Grant
+from weave.net import AssignedAddresses, Endpoint
 from weave.wire import expect_list, expect_map, expect_str, pack, unpack
 
 TABLE = "router.containers"
@@ -70,9 +70,9 @@ class Records:
         self._endpoint_publisher.announce(endpoint_of(attachment))
 
 
-async def grants_of(store: Store) -> dict[tuple[str, str], Grant]:
+async def grants_of(store: Store) -> dict[tuple[str, str], AssignedAddresses]:
     """Return the recorded MACs and addresses of all attachments, for the datapath to adopt after a restart."""
-    return {attachment_key(row): Grant(row.mac, row.addresses) for row in await read_attachments(store)}
+    return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in await read_attachments(store)}
 
 
 async def read_attachments(store: Store) -> list[ContainerAttachment]:

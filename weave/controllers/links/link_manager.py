@@ -48,7 +48,6 @@ from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import (
     INNER_NETWORK,
-    Claim,
     Datapath,
     Endpoint,
     Key,
@@ -56,7 +55,8 @@ from weave.net import (
     Remote,
     SegmentMtu,
     SleeveClient,
-    VxlanProver,
+    TunnelSupport,
+    VxlanProber,
     VxlanWay,
     inner_address,
     read_claim,
@@ -67,7 +67,7 @@ from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectPaths
-    from weave.net import Counterpart, SecureLinks
+    from weave.net import RemotePeer, SecureLinks
 
 log = logging.getLogger("weave.links")
 T = TypeVar("T")
@@ -95,7 +95,7 @@ class LinkManager:
         sleeve: SleeveClient,
         ability: Ability,
         multicast: Multicast,
-        prover: VxlanProver,
+        prover: VxlanProber,
         secure: "SecureLinks | None" = None,
         direct: "DirectPaths | None" = None,
     ) -> None:
@@ -126,7 +126,7 @@ class LinkManager:
         self.mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
         self._sleeve_capable: set[PeerName] = set()
         """Peers to which the sleeve can be used."""
-        self._claims: dict[PeerName, Claim] = {}
+        self._claims: dict[PeerName, TunnelSupport] = {}
         """The encrypted tunnels that the peers' kernels support."""
         self._sleeve_peers: dict[PeerName, PeerConfig] = {}
         """Key and addresses of each peer, for the sleeve."""
@@ -501,18 +501,18 @@ class LinkManager:
         tunnels = self._secure.links()
         return [improve(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
-    def _counterpart(self, peer: PeerUnderlay, link: LinkDecision) -> "Counterpart | None":
+    def _counterpart(self, peer: PeerUnderlay, link: LinkDecision) -> "RemotePeer | None":
         """Return a peer's parameters for an encrypted tunnel; None if its public key or the route to it is unknown."""
-        from weave.net import Counterpart
+        from weave.net import RemotePeer
 
         identity = self._mesh.identity_of(peer.name)
         way = None if link.address is None or self._secure is None else self._secure.address_pair(link.address)
         if identity is None or way is None:
             return None
-        return Counterpart(
+        return RemotePeer(
             peer.name,
             static_key_of(identity),
-            self._claims.get(peer.name, Claim()),
+            self._claims.get(peer.name, TunnelSupport()),
             way,
             is_translated(peer, self._underlay),
             self._mesh.is_reachable(peer.name),
@@ -523,7 +523,7 @@ class LinkManager:
         try:
             self._claims[peer.name] = read_features(peer.features)
         except RemoteError as exc:
-            self._claims[peer.name] = Claim()
+            self._claims[peer.name] = TunnelSupport()
             log.warning("cannot parse the feature list of a peer", extra=fields(peer=peer.name, reason=exc))
 
     def _peers(self) -> list[PeerUnderlay]:

@@ -161,7 +161,7 @@ class NameServers:
 
     def _listen(self) -> None:
         shared = self._kernel.addresses if self._synced.is_set() else ()
-        self._port.rewrite_at((*self._own, *shared))
+        self._port.set_addresses((*self._own, *shared))
         self.server.listen(self._own, shared=shared)
 
     async def _forget_peers(self) -> None:

@@ -59,14 +59,14 @@ class ServiceNames:
             message = read_changes(data)
         except BadService as exc:
             raise LocalError(str(exc)) from exc
-        if message.begins:
+        if message.begins_resync:
             self._missing = set(self._stored)
-        for key, reason in message.refused.items():
+        for key, reason in message.rejected.items():
             log.warning("cannot serve the DNS names of a service", extra=fields(service=key, reason=reason))
-        gone = {key for key in (*message.gone, *message.refused) if key in self._stored}
+        gone = {key for key in (*message.deleted, *message.rejected) if key in self._stored}
         if self._missing is not None:
             self._missing -= message.changed.keys()
-            if message.ends:
+            if message.ends_resync:
                 gone |= self._missing & self._stored.keys()
                 self._missing = None
         changed = {key: value for key, value in message.changed.items() if self._stored.get(key) != value[1]}

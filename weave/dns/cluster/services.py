@@ -63,12 +63,12 @@ class ServiceChanges:
 
     changed: Mapping[str, tuple[ClusterService, bytes]]
     """Services by NAMESPACE/NAME or NAMESPACE/NAME/PART, each with the document to store."""
-    refused: Mapping[str, str]
+    rejected: Mapping[str, str]
     """The validation error of each rejected service, by service key. The other services are still accepted."""
-    gone: tuple[str, ...]
-    begins: bool
+    deleted: tuple[str, ...]
+    begins_resync: bool
     """Whether this message starts a full resync. Services that are absent from the whole resync are deleted."""
-    ends: bool
+    ends_resync: bool
 
 
 def read_changes(data: bytes) -> ServiceChanges:
@@ -77,7 +77,8 @@ def read_changes(data: bytes) -> ServiceChanges:
         fields = _map(json.loads(data), "a message about services")
     except (ValueError, RecursionError) as exc:
         raise BadService(f"the service update is not valid JSON: {exc}") from exc
-    changed, refused = {}, {}
+    changed = {}
+    refused = {}
     for document in _list(fields.get("changed"), "a message about services"):
         key = _key(document)
         kept = json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
@@ -86,7 +87,9 @@ def read_changes(data: bytes) -> ServiceChanges:
         except BadService as exc:
             refused[key] = str(exc)
     gone = tuple(map(str, _list(fields.get("gone"), "a message about services")))
-    return ServiceChanges(changed, refused, gone, begins=fields.get("begins") is True, ends=fields.get("ends") is True)
+    return ServiceChanges(
+        changed, refused, gone, begins_resync=fields.get("begins") is True, ends_resync=fields.get("ends") is True
+    )
 
 
 def _key(document: object) -> str:
@@ -108,7 +111,7 @@ def read_service(document: object) -> ClusterService:
         addresses=_addresses(fields.get("addresses"), what),
         ports=_ports(fields.get("ports"), what),
         external_name=_name(f"{external}.", what) if external else "",
-        endpoints=tuple(map(partial(_endpoint, what=what), _list(fields.get("endpoints"), what))),
+        endpoints=tuple(map(partial(_endpoint, subject=what), _list(fields.get("endpoints"), what))),
     )
     records = sum(len(endpoint.addresses) + len(endpoint.ports) for endpoint in service.endpoints)
     if records > MAX_SERVICE_RECORDS:
@@ -116,60 +119,60 @@ def read_service(document: object) -> ClusterService:
     return service
 
 
-def _endpoint(document: object, what: str) -> ServiceEndpoint:
-    fields = _map(document, what)
+def _endpoint(document: object, subject: str) -> ServiceEndpoint:
+    fields = _map(document, subject)
     return ServiceEndpoint(
-        _label(fields.get("hostname"), what),
-        _addresses(fields.get("addresses"), what),
-        _ports(fields.get("ports"), what),
+        _label(fields.get("hostname"), subject),
+        _addresses(fields.get("addresses"), subject),
+        _ports(fields.get("ports"), subject),
     )
 
 
-def _ports(value: object, what: str) -> tuple[PublishedPort, ...]:
-    return tuple(_port(item, what) for item in _list(value, what))
+def _ports(value: object, subject: str) -> tuple[PublishedPort, ...]:
+    return tuple(_port(entry, subject) for entry in _list(value, subject))
 
 
-def _port(value: object, what: str) -> PublishedPort:
+def _port(value: object, subject: str) -> PublishedPort:
     match value:
         case [str(name), str(protocol), int(number)] if 0 < number <= MAX_PORT:
-            return PublishedPort(_label(name, what), _label(protocol, what), number)
-    raise BadService(f"{what} has the invalid port {str(value)[:80]}; expected [name, protocol, number]")
+            return PublishedPort(_label(name, subject), _label(protocol, subject), number)
+    raise BadService(f"{subject} has the invalid port {str(value)[:80]}; expected [name, protocol, number]")
 
 
-def _addresses(value: object, what: str) -> tuple[IPAddress, ...]:
+def _addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
     try:
-        found = {parse_address(str(item)) for item in _list(value, what)}
+        addresses = {parse_address(str(entry)) for entry in _list(value, subject)}
     except LocalError as exc:
-        raise BadService(f"{what}: {exc}") from exc
-    return in_order(found)
+        raise BadService(f"{subject}: {exc}") from exc
+    return sorted_addresses(addresses)
 
 
-def in_order(addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
+def sorted_addresses(addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
     """Return addresses sorted, IPv4 first."""
     return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
 
 
-def _label(value: object, what: str) -> str:
+def _label(value: object, subject: str) -> str:
     if not isinstance(value, str) or "." in value:
-        raise BadService(f"{what} has the name {str(value)[:80]!r}, which is not a single DNS label")
-    return _name(f"{value.lower()}.", what).removesuffix(".")
+        raise BadService(f"{subject} has the name {str(value)[:80]!r}, which is not a single DNS label")
+    return _name(f"{value.lower()}.", subject).removesuffix(".")
 
 
-def _name(text: str, what: str) -> str:
+def _name(text: str, subject: str) -> str:
     if not is_registrable(text):
-        raise BadService(f"{what} has the name {text[:80]!r}, which is not a valid host name")
+        raise BadService(f"{subject} has the name {text[:80]!r}, which is not a valid host name")
     return text
 
 
-def _list(value: object, what: str) -> list[object]:
+def _list(value: object, subject: str) -> list[object]:
     if value is None:
         return []
     if not isinstance(value, list):
-        raise BadService(f"{what} has an invalid field: expected a list, got {str(value)[:80]}")
+        raise BadService(f"{subject} has an invalid field: expected a list, got {str(value)[:80]}")
     return value
 
 
-def _map(value: object, what: str) -> Mapping[str, object]:
+def _map(value: object, subject: str) -> Mapping[str, object]:
     if not isinstance(value, dict):
-        raise BadService(f"{what} should be a JSON object, not {str(value)[:80]}")
+        raise BadService(f"{subject} should be a JSON object, not {str(value)[:80]}")
     return value

@@ -44,12 +44,13 @@ class ClusterZone:
     def __init__(self, domain: str, ranges: Sequence[IPNetwork], *, is_clusterset: bool = False) -> None:
         """Create the zone for `domain`. `ranges` are the pod subnets."""
         self.apex = labels_of(domain)
-        self._ranges, self._is_clusterset = tuple(ranges), is_clusterset
+        self._ranges = tuple(ranges)
+        self._is_clusterset = is_clusterset
         version = CLUSTERSET_SCHEMA_VERSION if is_clusterset else SCHEMA_VERSION
         self._records: dict[str, tuple[Record, ...]] = {}
         """Records by service."""
-        self._sets: defaultdict[tuple[Labels, int], Counter[bytes]] = defaultdict(Counter)
-        self._below: Counter[Labels] = Counter()
+        self._rrsets: defaultdict[tuple[Labels, int], Counter[bytes]] = defaultdict(Counter)
+        self._subtree_counts: Counter[Labels] = Counter()
         """The number of records at or below each name."""
         for record in (
             (self.apex, 0, b""),
@@ -76,7 +77,7 @@ class ClusterZone:
     def lookup(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a lower-case name and a record type. A CNAME matches every type."""
         if name[-1:] == (b"arpa",):
-            names = self._sets.get((name, rtypes.PTR))
+            names = self._rrsets.get((name, rtypes.PTR))
             if not names:
                 return FOREIGN
             return (
@@ -87,19 +88,19 @@ class ClusterZone:
         if name[-len(self.apex) :] != self.apex:
             return FOREIGN
         for rtype in (qtype, rtypes.CNAME, *((rtypes.A, rtypes.AAAA, rtypes.SRV) if qtype == rtypes.ANY else ())):
-            found = self._sets.get((name, rtype))
-            if found and rtype:
-                return LookupResult(LookupOutcome.RECORDS, self.apex, rtype, tuple(sorted(found)))
-        if name in self._below:
+            rrset = self._rrsets.get((name, rtype))
+            if rrset and rtype:
+                return LookupResult(LookupOutcome.RECORDS, self.apex, rtype, tuple(sorted(rrset)))
+        if name in self._subtree_counts:
             return LookupResult(LookupOutcome.NODATA, self.apex)
-        return self._pod(name, qtype)
+        return self._lookup_pod(name, qtype)
 
-    def _pod(self, name: Labels, qtype: int) -> LookupResult:
+    def _lookup_pod(self, name: Labels, qtype: int) -> LookupResult:
         """Look up a pod record such as `10-32-0-5.shop.pod`, whose first label encodes the pod's IP address."""
         label, *rest = name[: -len(self.apex)]
         if len(rest) != 2 or rest[1] != b"pod":
             return LookupResult(LookupOutcome.NXDOMAIN, self.apex)
-        address = _spelled_address(label)
+        address = _address_in_label(label)
         if address is None or not any(address in net for net in self._ranges):
             return LookupResult(LookupOutcome.NXDOMAIN, self.apex)
         if qtype not in (_TYPE_OF[address.version], rtypes.ANY):
@@ -108,17 +109,17 @@ class ClusterZone:
 
     def _add(self, record: Record) -> None:
         name, rtype, data = record
-        self._sets[name, rtype][data] += 1
+        self._rrsets[name, rtype][data] += 1
         for depth in range(len(name)):
-            self._below[name[depth:]] += 1
+            self._subtree_counts[name[depth:]] += 1
 
     def _remove(self, record: Record) -> None:
         name, rtype, data = record
-        _decrease(self._sets[name, rtype], data)
-        if not self._sets[name, rtype]:
-            del self._sets[name, rtype]
+        _decrease(self._rrsets[name, rtype], data)
+        if not self._rrsets[name, rtype]:
+            del self._rrsets[name, rtype]
         for depth in range(len(name)):
-            _decrease(self._below, name[depth:])
+            _decrease(self._subtree_counts, name[depth:])
 
 
 def _decrease(counter: Counter[T], key: T) -> None:
@@ -127,11 +128,16 @@ def _decrease(counter: Counter[T], key: T) -> None:
         del counter[key]
 
 
-def _spelled_address(label: bytes) -> IPAddress | None:
+def _address_in_label(label: bytes) -> IPAddress | None:
     """Return the address in a label such as `10-32-0-5`, None if there is none."""
-    mark = "." if _IPV4_LABEL.fullmatch(label) else ":" if _IPV6_LABEL.fullmatch(label) else ""
+    if _IPV4_LABEL.fullmatch(label):
+        separator = "."
+    elif _IPV6_LABEL.fullmatch(label):
+        separator = ":"
+    else:
+        return None
     try:
-        return parse_address(label.decode().replace("-", mark)) if mark else None
+        return parse_address(label.decode().replace("-", separator))
     except LocalError:
         return None
 

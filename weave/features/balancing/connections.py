@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress
 from weave.features.balancing.pools import PROTOCOLS, Frontend, Pool, PoolChanges, Pools, Target
-from weave.netlink.conntrack import Translated
+from weave.netlink.conntrack import NatEntry
 
 NO_POOL = Pool(())
 
@@ -38,17 +38,17 @@ class Destinations:
     removed_vips: Collection[IPAddress] = ()
     """The addresses of frontends that have just been removed."""
 
-    def must_move(self, entry: Translated) -> bool:
+    def must_move(self, entry: NatEntry) -> bool:
         """Return whether to delete a conntrack entry, so that its flow is rebalanced to another backend."""
         pool, target = self._find(entry)
         if pool is None or _is_established(entry):
             return False
-        if not entry.is_answered:
+        if not entry.has_seen_reply:
             return target not in pool.backends
         is_known = self.is_complete or target in pool.draining or entry.server in self.departed
         return is_known and target not in pool.backends and target not in pool.standby
 
-    def must_reset(self, entry: Translated) -> bool:
+    def must_reset(self, entry: NatEntry) -> bool:
         """Return whether this is an established TCP connection to a container that no longer exists."""
         pool, target = self._find(entry)
         return (
@@ -59,7 +59,7 @@ class Destinations:
             and target not in pool.members
         )
 
-    def _find(self, entry: Translated) -> tuple[Pool | None, Target]:
+    def _find(self, entry: NatEntry) -> tuple[Pool | None, Target]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
         protocol = PROTOCOLS.get(entry.protocol, "")
         for item in self.ranges:
@@ -72,8 +72,8 @@ class Destinations:
         )
 
 
-def _is_established(entry: Translated) -> bool:
-    return entry.is_answered and PROTOCOLS.get(entry.protocol) == "tcp"
+def _is_established(entry: NatEntry) -> bool:
+    return entry.has_seen_reply and PROTOCOLS.get(entry.protocol) == "tcp"
 
 
 class BackendTracker:

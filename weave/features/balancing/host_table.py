@@ -58,7 +58,7 @@ class HostTable:
 
     def exists(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
-        return self._managed.kernel.outline(self._name) is not None
+        return self._managed.kernel.table_schema(self._name) is not None
 
     def adopt(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
@@ -122,5 +122,5 @@ class HostTable:
 def read_table(kernel: Nftables, name: TableName) -> Assignments | None:
     """Read the frontends of a load balancer table; return None if the table is missing or inconsistent."""
     with kernel.connected():
-        outline = kernel.outline(name)
+        outline = kernel.table_schema(name)
         return None if outline is None else decode(outline.sets, lambda item: kernel.raw_elements(name, item))

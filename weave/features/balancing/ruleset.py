@@ -29,7 +29,7 @@ from weave.addresses import ip_address
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.slots import ONLY, PINNED, SIZES, SPREAD, STICKY, Assignment
 from weave.nft.hooks import INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
-from weave.nft.table import IP, Chain, NftSet, Table, Updates, address_list, base_chain
+from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, address_list, base_chain
 
 SEED = 0x5747
 """The seed of all hashes. It must be the same on all hosts and in all releases."""
@@ -69,7 +69,7 @@ def describe(name: TableName, content: Assignments, *, is_filled: bool = True, i
         for set_name, text in _element_texts(frontend, assignment):
             elements.setdefault(set_name, []).append(text)
     sets = [
-        NftSet(set_name, f"type {kind};", frozenset(elements.get(set_name, ())), Updates.NETLINK)
+        NftSet(set_name, f"type {kind};", frozenset(elements.get(set_name, ())), UpdateMethod.NETLINK)
         for set_name, kind in _set_types(special)
     ]
     for version in IP:
@@ -78,7 +78,7 @@ def describe(name: TableName, content: Assignments, *, is_filled: bool = True, i
             NftSet(
                 f"{set_name}{version}",
                 f"type {kind}; flags dynamic,timeout; timeout {timeout}; gc-interval 1m;",
-                updates=Updates.DYNAMIC,
+                update_method=UpdateMethod.DYNAMIC,
             )
             for set_name, kind, timeout in (
                 ("retrying", client, RETRY_TIMEOUT),

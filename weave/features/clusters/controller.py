@@ -393,7 +393,11 @@ class Clusters:
         If the name has no address, return the addresses that unreachable hosts of other clusters registered for it.
         """
         record_store = self._host.imports.record_store
-        return () if record_store is None else record_store.addresses(fqdn) or record_store.joined.registered(fqdn)
+        return (
+            ()
+            if record_store is None
+            else record_store.addresses(fqdn) or record_store.joined.registered_addresses(fqdn)
+        )
 
     def _disconnected(self) -> Iterator[str]:
         yield from (unreachable_text(row["Name"]) for row in self.reports() if row["State"] == UNREACHABLE)

@@ -19,7 +19,7 @@ from weave.api.text.ids import short_id
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.net.containers.default_route import RTM_DELROUTE, change_route, route_metric
 from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import OWN, namespace, run_there_async
+from weave.net.host.namespace import OWN, namespace, run_in_netns_async
 from weave.netlink import messages
 from weave.netlink.codec import Message, attribute
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -137,7 +137,7 @@ class ClusterRoutes:
             ranges = self._ranges
             desired = desired_routes(interface.addresses, self._default_subnets, ranges)
             with namespace(interface.netns) as descriptor:
-                await run_there_async(descriptor, lambda _: _write_routes(interface, desired))
+                await run_in_netns_async(descriptor, lambda _: _write_routes(interface, desired))
             self._applied[interface] = ranges
 
 
@@ -157,7 +157,7 @@ def _write_routes(interface: Interface, desired: dict[IPNetwork, IPAddress]) -> 
             *(change_route(RTM_DELROUTE, body, {}) for range_, body in present.items() if range_ not in desired),
             *(_add_route(index, range_, source) for range_, source in desired.items() if range_ not in present),
         ]
-        for error in netlink.attempt(batch):
+        for error in netlink.run_all(batch):
             if error.code not in (errno.EEXIST, errno.ESRCH):  # EEXIST: the route is on another interface
                 raise NetlinkFailure(f"change a route of {interface.name}", error.code, error.reason)
 

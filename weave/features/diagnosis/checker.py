@@ -68,7 +68,7 @@ from weave.features.diagnosis.vip_check import probe_findings
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
-from weave.system.recent import Recent
+from weave.system.recent import CachedResult
 from weave.wire import Plain
 
 TIMEOUT_S = 6.0
@@ -108,7 +108,7 @@ class Checker:
         mesh: MeshService,
         reader: KernelReader,
         tracer: Tracer,
-        report: Recent[Report],
+        report: CachedResult[Report],
         host_checker: HostChecker,
         tunnels: Sequence[str],
         flows: Flows,

@@ -95,7 +95,7 @@ class HostChecker:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
         before = self._dropped
         with suppress(WeaveError):
-            self._dropped = 0 if self._settings.no_source_guard else host_nftables().counted(PORTS)
+            self._dropped = 0 if self._settings.no_source_guard else host_nftables().packet_count(PORTS)
         if self._dropped <= before:
             return []
         return await trio.to_thread.run_sync(frames.spoofed_sources, self._reader.assignments())

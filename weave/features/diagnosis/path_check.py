@@ -34,7 +34,7 @@ from weave.features.diagnosis.trace.path import Flow, as_step
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.names import PeerName
 from weave.system.concurrency import gather
-from weave.system.recent import Recent
+from weave.system.recent import CachedResult
 from weave.wire import Plain, WireError
 
 TIMEOUT_S = 10.0
@@ -59,7 +59,7 @@ class PathChecker:
         report: Callable[[], Report],
         components: ComponentRegistry,
     ) -> None:
-        self._components, self._servers = components, Recent(components.virtual_servers)
+        self._components, self._servers = components, CachedResult(components.virtual_servers)
         self.slots = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
         self._prober = prober

@@ -29,7 +29,7 @@ from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
 from weave.net.model import DIRECT_DEVICE
-from weave.system.recent import Recent
+from weave.system.recent import CachedResult
 
 
 class DiagnosisService:
@@ -49,7 +49,7 @@ class DiagnosisService:
         components: ComponentRegistry,
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
-        self._report = report = Recent(report)
+        self._report = report = CachedResult(report)
         reader = KernelReader(settings, datapath, containers, report)
         self._policy = policy = PolicyController(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, report=report)

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 import trio
 
 from weave.features.docker.dns_ruleset import QUEUE, interception, query_in, reply_packet
-from weave.net.host.namespace import run_there_async
+from weave.net.host.namespace import run_in_netns_async
 from weave.netlink.codec import frame, read_error, split_datagram
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NLMSG_ERROR
@@ -36,7 +36,7 @@ async def serve_queries(
     namespace: int, answer: Answer, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Answer a network namespace's DNS queries until cancelled; raise `EnvironmentFailure` if interception fails."""
-    with await run_there_async(namespace, _open) as opened:
+    with await run_in_netns_async(namespace, _open) as opened:
         task_status.started()
         while True:
             await trio.lowlevel.wait_readable(opened)

@@ -149,4 +149,4 @@ def reply_packet(packet: bytes, reply: bytes) -> bytes:
     source_port, port, _, _ = _UDP_HEADER.unpack_from(packet, start)
     length = _UDP_HEADER.size + len(reply)
     head = _IPV4.pack(0x45, 0, _IPV4.size + length, 0, _DONT_FRAGMENT, _TTL, _UDP, 0, packet[16:20], packet[12:16])
-    return with_checksum(head, at=_CHECKSUM_AT) + _UDP_HEADER.pack(port, source_port, length, 0) + reply
+    return with_checksum(head, offset=_CHECKSUM_AT) + _UDP_HEADER.pack(port, source_port, length, 0) + reply

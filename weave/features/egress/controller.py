@@ -47,7 +47,7 @@ from weave.names import PeerName
 from weave.net import Datapath, Endpoint
 from weave.net.naming import peer_mac
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import delete_entry, dump_masqueraded, read_masqueraded
+from weave.netlink.conntrack import delete_entry, dump_snat_entries, read_snat_entry
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.nft.hooks import EGRESS, EGRESS_REDIRECT
 from weave.nft.managed import ADVICE, ManagedTable
@@ -318,7 +318,7 @@ class Egress:
         self._is_frozen = (
             self._is_frozen
             and not self._synced.is_set()
-            and all(self._tables.kernel.outline(table) for table in TABLES)
+            and all(self._tables.kernel.table_schema(table) for table in TABLES)
         )
         found = self._clients() if self._is_used else []
         self._described = self._state(found) if found or self._rules.current() else None
@@ -427,8 +427,8 @@ class Egress:
 def _delete_stale_connections(sources: Collection[IPAddress], state: EgressState) -> None:
     """Delete the conntrack entries of `sources` that are SNATed to an IP other than the current egress IP."""
     with Netlink(NETLINK_NETFILTER) as netlink:
-        entries = filter(None, map(read_masqueraded, netlink.dump(dump_masqueraded(), "list SNATed connections")))
-        netlink.attempt(
+        entries = filter(None, map(read_snat_entry, netlink.dump(dump_snat_entries(), "list SNATed connections")))
+        netlink.run_all(
             [
                 delete_entry(entry)
                 for entry in entries

@@ -33,7 +33,7 @@ from weave.nft.hooks import (
     TUNNELS,
     VIA_EGRESS_IP,
 )
-from weave.nft.table import IP, Chain, NftSet, Table, Updates, base_chain, element_command
+from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, base_chain, element_command
 
 NOT_ROUTABLE = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"))
@@ -89,7 +89,7 @@ def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
                 NftSet(
                     f"{name}{version}",
                     f"{flow} flags dynamic,timeout; timeout {timeout};",
-                    updates=Updates.DYNAMIC,
+                    update_method=UpdateMethod.DYNAMIC,
                     former_names=(f"{former}{version}",),
                 )
                 for name, timeout, former in _FLOW_SETS

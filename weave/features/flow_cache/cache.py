@@ -143,7 +143,7 @@ class ActiveCache:
         if vtep not in self._nics:
             try:
                 route = read_route(self._route.query(messages.get_route(ip_address(vtep)), "look up a route"))
-                link = None if route is None else inspection.link_at(self._route, route.device)
+                link = None if route is None else inspection.link_by_index(self._route, route.device)
             except NetlinkFailure as exc:
                 if exc.code not in _NO_ROUTE:
                     raise

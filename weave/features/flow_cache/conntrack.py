@@ -33,7 +33,7 @@ def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
 
     Also clear the "highest ACK" and "unacknowledged data" flags of their conntrack entries.
     """
-    _update(netfilter, [conntrack.relax_tcp(flow.five_tuple) for flow in flows if flow.protocol == TCP])
+    _update(netfilter, [conntrack.set_tcp_liberal(flow.five_tuple) for flow in flows if flow.protocol == TCP])
 
 
 def restore_timeouts(netfilter: Netlink, flows: Sequence[Flow]) -> None:
@@ -59,6 +59,6 @@ def _get(netfilter: Netlink, connection: conntrack.FiveTuple, purpose: str) -> b
 
 
 def _update(netfilter: Netlink, messages: Sequence[Message]) -> None:
-    for error in netfilter.attempt(messages):
+    for error in netfilter.run_all(messages):
         if error.code != errno.ENOENT:
             raise NetlinkFailure(_PURPOSE, error.code, error.reason)

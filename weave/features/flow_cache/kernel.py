@@ -21,7 +21,7 @@ from weave.netlink import constants as nl
 from weave.netlink.connection import NetlinkFailure
 from weave.netlink.listener import listen
 from weave.system import bpf
-from weave.system.bpf import Hook, MapType, ProgramType
+from weave.system.bpf import MapType, ProgramType, TcxHook
 
 BYTECODE = Path(__file__).with_name("bytecode.json")
 RING_BYTES = 1 << 16
@@ -110,12 +110,12 @@ class KernelCache:
         return self._links.keys() == self._desired_links(ports, nics).keys()
 
     @staticmethod
-    def _desired_links(ports: Collection[int], nics: Collection[int]) -> dict[tuple[int, str], Hook]:
+    def _desired_links(ports: Collection[int], nics: Collection[int]) -> dict[tuple[int, str], TcxHook]:
         return {
             (device, f"{role}_{hook.name.lower()}"): hook
             for role, devices in (("port", ports), ("nic", nics))
             for device in sorted(devices)
-            for hook in Hook
+            for hook in TcxHook
         }
 
     def set_tunnel(self, index: int, udp_port: int) -> None:

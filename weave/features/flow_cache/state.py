@@ -133,7 +133,7 @@ def target_of(flow: Flow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> Ta
         if port in qdiscs.any_direction:
             return None
         if (local := ports.containers.get(port)) is not None:
-            if mac != local.mac or address not in local.packed:
+            if mac != local.mac or address not in local.packed_addresses:
                 return None
         elif address in ports.neighbours and (vtep := ports.vteps.get(mac)) and _vxlan_for(vtep, ports) == port:
             vteps.append(vtep)

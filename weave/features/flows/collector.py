@@ -239,7 +239,7 @@ class FlowCollector:
         await trio.to_thread.run_sync(self._read_counters, self._store, self._cached())
 
     def _table_damaged(self, name: TableName) -> None:
-        self._is_reset |= self._table.kernel.outline(name) is None
+        self._is_reset |= self._table.kernel.table_schema(name) is None
 
     async def _resume(self) -> FlowStore:
         """Return the flow store that the previous router process saved; or reset the counters and start empty."""
@@ -250,9 +250,9 @@ class FlowCollector:
         except (OSError, ValueError) as exc:
             log.info("cannot load the saved connection counters; restarting them from zero", extra=fields(reason=exc))
         else:
-            if self._table.kernel.outline(FLOWS) is not None:
+            if self._table.kernel.table_schema(FLOWS) is not None:
                 return saved
-        if self._table.kernel.outline(FLOWS) is not None:  # its counters have an unknown age
+        if self._table.kernel.table_schema(FLOWS) is not None:  # its counters have an unknown age
             await self._table.kernel.load(deletion(FLOWS), "reset the flow counters", ADVICE)
         return FlowStore(self._names)
 

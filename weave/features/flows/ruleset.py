@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 from weave.addresses import IPAddress, ip_address
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.set_elements import Counted
+from weave.netlink.set_elements import CountedElement
 from weave.nft.hooks import FLOWS, FROM_PROXY, HTTP_PROXY_GROUP, TUNNELS
-from weave.nft.table import Chain, NftSet, Table, Updates, base_chain
+from weave.nft.table import Chain, NftSet, Table, UpdateMethod, base_chain
 
 SETS = ("opened4", "opened6", "carried4", "carried6", "served4", "served6")
 MAX_ELEMENTS = 32768
@@ -98,7 +98,7 @@ def flow_table() -> Table:
             f"type ipv{name[-1]}_addr . ipv{name[-1]}_addr . inet_proto . inet_service; "
             f"size {MAX_ELEMENTS}; flags dynamic,timeout; "
             f"timeout {BYTES_TIMEOUT if name.startswith('carried') else IDLE_TIMEOUT};",
-            updates=Updates.DYNAMIC,
+            update_method=UpdateMethod.DYNAMIC,
         )
         for name in SETS
     ]
@@ -126,7 +126,7 @@ def _for_both_families(rules: Iterable[str]) -> Iterator[str]:
             )
 
 
-def read_totals(name: str, elements: Iterable[Counted]) -> dict[bytes, int]:
+def read_totals(name: str, elements: Iterable[CountedElement]) -> dict[bytes, int]:
     """Return the counter of each element of an nftables set: bytes for `carried4` and `carried6`, otherwise packets."""
     if name.startswith("carried"):
         return {element.key: element.bytes for element in elements}

@@ -162,7 +162,7 @@ def _delete_udp_flows(ports: Collection[int], host: Collection[IPAddress]) -> No
     try:
         with Netlink(NETLINK_NETFILTER) as netlink:
             flows = filter(None, map(read_connection, netlink.dump(dump_all(), "list conntrack entries")))
-            netlink.attempt(
+            netlink.run_all(
                 [
                     delete_entry(flow)
                     for flow in flows

@@ -208,7 +208,7 @@ async def load_table(descriptor: int, content: Assignments, *, is_filled: bool =
 
 def _adopt(_client: Client, netlink: Netlink) -> _Table:
     with (kernel := Nftables()).connected():
-        if kernel.outline(SERVICES) is None:
+        if kernel.table_schema(SERVICES) is None:
             return _Table()
         found = read_table(kernel, SERVICES)
         table = _Table(Content(SERVICES, found))
@@ -219,7 +219,7 @@ def _adopt(_client: Client, netlink: Netlink) -> _Table:
 def _is_intact(table: _Table, netlink: Netlink) -> bool:
     generation = read_generation(netlink.query(get_generation(), "check the nftables table of a container"))
     if generation != table.generation:
-        outline = Nftables().outline(SERVICES)
+        outline = Nftables().table_schema(SERVICES)
         if outline is None or not outline.matches(_describe(table.content.frontends, is_filled=False)):
             return False
         table.generation = generation

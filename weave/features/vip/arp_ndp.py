@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
 from weave.addresses import IPAddress, mac_bytes
-from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, ICMPV6, announcement
+from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, ICMPV6, gratuitous_frame
 from weave.system.checksum import with_checksum
 
 ARP_REQUEST, ARP_REPLY = 1, 2
@@ -62,7 +62,7 @@ def reply(received: Packet, mac: str, source: IPAddress) -> bytes:
     if received.address.version == 4:
         return _ARP.pack(client, own, *_ARP_HEADER, ARP_REPLY, own, address, client, received.source.packed)
     if received.source.is_unspecified:
-        return announcement(own, address)
+        return gratuitous_frame(own, address)
     return _icmpv6(
         client,
         own,
@@ -76,7 +76,7 @@ def _icmpv6(to_mac: bytes, from_mac: bytes, source: bytes, destination: bytes, m
     pseudo = source + destination + len(message).to_bytes(4) + ICMPV6.to_bytes(4)
     return _IP6.pack(
         to_mac, from_mac, ETHERTYPE_IPV6, 6 << 28, len(message), ICMPV6, _HOP_LIMIT, source, destination
-    ) + with_checksum(message, at=2, pseudo=pseudo)
+    ) + with_checksum(message, offset=2, pseudo_header=pseudo)
 
 
 def read_packet(frame: bytes) -> Packet | None:

@@ -16,7 +16,7 @@ from weave.errors import WeaveError
 from weave.logs import fields
 from weave.names import PeerName
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import Translated, delete_entry, dump_translated, read_translated
+from weave.netlink.conntrack import NatEntry, delete_entry, dump_dnat_entries, read_dnat_entry
 from weave.netlink.constants import NETLINK_NETFILTER
 
 log = logging.getLogger("weave.vip")
@@ -30,7 +30,7 @@ class StaleConnections:
         self._me = me
         self._owners: Owners = {}
         """The most recent owner of each VIP."""
-        self._tracked: dict[IPAddress, Sequence[Translated]] = {}
+        self._tracked: dict[IPAddress, Sequence[NatEntry]] = {}
 
     def is_current(self, owners: Owners) -> bool:
         """Return whether the VIP owners are unchanged since the last `update`."""
@@ -67,15 +67,15 @@ class StaleConnections:
         return {address: owner or self._owners.get(address) for address, owner in owners.items()}
 
 
-def _connections_to(addresses: Collection[IPAddress]) -> dict[IPAddress, Sequence[Translated]]:
-    found: dict[IPAddress, list[Translated]] = {}
+def _connections_to(addresses: Collection[IPAddress]) -> dict[IPAddress, Sequence[NatEntry]]:
+    found: dict[IPAddress, list[NatEntry]] = {}
     with Netlink(NETLINK_NETFILTER) as netlink:
-        for each in map(read_translated, netlink.dump(dump_translated(), "list the conntrack entries of VIPs")):
+        for each in map(read_dnat_entry, netlink.dump(dump_dnat_entries(), "list the conntrack entries of VIPs")):
             if each is not None and each.protocol == IPPROTO_TCP and each.address in addresses:
                 found.setdefault(each.address, []).append(each)
     return dict(found)
 
 
-def _delete_entries(connections: Sequence[Translated]) -> None:
+def _delete_entries(connections: Sequence[NatEntry]) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
-        netlink.attempt([delete_entry(each) for each in connections])  # an entry may have expired in the meantime
+        netlink.run_all([delete_entry(each) for each in connections])  # an entry may have expired in the meantime

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.errors import WeaveError
-from weave.net.host.inspection import link_at
+from weave.net.host.inspection import link_by_index
 from weave.net.host.namespace import namespace, run_in_each
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import get_route
@@ -25,7 +25,7 @@ async def routes_through_weave(attachment: ContainerAttachment, destination: IPA
     def look_up(_index: int, _cleanup: ExitStack) -> bool:
         with Netlink() as netlink:
             route = read_route(netlink.query(get_route(destination), f"look up the route to {destination}"))
-            return route is not None and link_at(netlink, route.device).name == attachment.interface
+            return route is not None and link_by_index(netlink, route.device).name == attachment.interface
 
     if attachment.netns is None:
         return False

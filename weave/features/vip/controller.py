@@ -38,7 +38,7 @@ from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
-from weave.net.host.sysctl import forwards
+from weave.net.host.sysctl import is_forwarding
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.vip")
@@ -292,7 +292,7 @@ class VipController:
         return HostState(
             self._exposure.subnets,
             exposed,
-            frozenset(filter(forwards, exposed)),
+            frozenset(filter(is_forwarding, exposed)),
             self._is_drained,
             {source: tables.error for source, tables in self._required.items() if tables.error},
         )

@@ -25,7 +25,7 @@ from weave.net.host import inspection
 from weave.net.host.sysctl import has_ipv6
 from weave.netlink import constants as nl
 from weave.netlink import messages, vips
-from weave.netlink.codec import KernelReply, Message, read_fixed
+from weave.netlink.codec import KernelReply, Message, read_header
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.replies import Address, read_address, read_neighbour, read_route
@@ -60,7 +60,7 @@ def has_changed(listener: socket.socket) -> bool:
 def is_change(notification: KernelReply) -> bool:
     """Return whether a netlink notification requires a VIP resync. Lease renewals and unrelated routes do not."""
     if notification.kind in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
-        protocol: int = read_fixed(messages.ROUTE, notification.body)[5]
+        protocol: int = read_header(messages.ROUTE, notification.body)[5]
         return notification.kind == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
     return notification.kind != nl.RTM_NEWADDR or LEASE_ADDRESS.packed not in notification.body
 
@@ -90,7 +90,7 @@ def extend_lease(netlink: Netlink, nics: Mapping[IPAddress, Nic]) -> None:
 
 def delete_local_route(netlink: Netlink, vip: IPAddress, nic: Nic) -> bool:
     """Delete the local route of an IPv6 VIP. Return False if the kernel, which adds it asynchronously, has none yet."""
-    for error in netlink.attempt([vips.delete_local_route(nic.index, vip)]):
+    for error in netlink.run_all([vips.delete_local_route(nic.index, vip)]):
         if error.code != errno.ESRCH:
             raise NetlinkFailure(f"delete the local route of the VIP {vip}", error.code, error.reason)
         return False
@@ -169,6 +169,6 @@ def _versions() -> tuple[int, ...]:
 
 
 def _delete(netlink: Netlink, deletions: Sequence[Message]) -> None:
-    for error in netlink.attempt(deletions):
+    for error in netlink.run_all(deletions):
         if error.code not in _ALREADY_GONE:
             raise NetlinkFailure("remove a VIP from the kernel", error.code, error.reason)

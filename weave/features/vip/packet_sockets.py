@@ -18,7 +18,7 @@ from weave.features.vip import arp_ndp
 from weave.features.vip.arp_ndp import Packet
 from weave.features.vip.eligibility import Nic
 from weave.logs import fields
-from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, announcement
+from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, gratuitous_frame
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN, Instruction, attach_filter
 
 log = logging.getLogger("weave.vip")
@@ -95,7 +95,7 @@ class Prober:
 
     def announce(self, nic: Nic, address: IPAddress) -> None:
         """Send a gratuitous ARP or an unsolicited neighbour advertisement for an address."""
-        self._send(nic, announcement(mac_bytes(nic.mac), address.packed), "announce", address)
+        self._send(nic, gratuitous_frame(mac_bytes(nic.mac), address.packed), "announce", address)
 
     def retain(self, nics: Collection[Nic]) -> None:
         """Close the sockets of all NICs except `nics`."""

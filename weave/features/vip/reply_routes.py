@@ -90,7 +90,7 @@ class ReplyRoutes:
         uplinks = [item if item.gateway else replace(item, gateway=self._learn(item)) for item in self._configured]
         if is_resync or uplinks != before:
             self._read_due, due = 0.0, self._read_due  # if this pass fails, the retry writes everything again
-            had_table = before is None and self._table.kernel.outline(UPLINKS) is not None
+            had_table = before is None and self._table.kernel.table_schema(UPLINKS) is not None
             _write_routes(uplinks, _all_slots() if had_table else map(_slot, before or ()), self._bridge)
             self._uplinks = uplinks
             await self._table.apply()
@@ -146,7 +146,7 @@ def _write_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], 
     """Add the ip rules and routes that send replies out through `uplinks`, and delete the obsolete ones."""
     obsolete = sorted({*before}.difference(map(_slot, uplinks)))
     with Netlink() as netlink:
-        netlink.attempt(
+        netlink.run_all(
             [
                 message
                 for version, table in obsolete
@@ -157,8 +157,8 @@ def _write_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], 
             ]
         )
         for uplink in uplinks:
-            for error in netlink.attempt([*_additions(uplink, bridge)]):
-                is_down = error.code == errno.ENETUNREACH and not inspection.link_at(netlink, uplink.index).is_up
+            for error in netlink.run_all([*_additions(uplink, bridge)]):
+                is_down = error.code == errno.ENETUNREACH and not inspection.link_by_index(netlink, uplink.index).is_up
                 if error.code not in (errno.EEXIST, errno.ENETDOWN) and not is_down:
                     raise NetlinkFailure(f"add the reply route of {uplink.device}", error.code, error.reason)
 

@@ -25,7 +25,7 @@ from weave.features.balancing.ruleset import SEED
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
 from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import FROM_EXTERNAL, FROM_HOST, FROM_PROXY, INGRESS_ZONE, TUNNELS, VIP_RETURN_PATH, VIP_SNAT
-from weave.nft.table import IP, Chain, NftSet, Table, Updates, address_list, address_sets, base_chain
+from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, address_list, address_sets, base_chain
 
 NEXT_HOP_TIMEOUT = "1d"
 """How long the ingress host of an idle TCP connection is remembered. A later reply is an orphan."""
@@ -234,14 +234,14 @@ def _redirect_table(path: ReturnPath) -> Table:
             NftSet(
                 f"next_hops{version}",
                 f"{key} : ether saddr; {dynamic} {NEXT_HOP_TIMEOUT};",
-                updates=Updates.DYNAMIC,
+                update_method=UpdateMethod.DYNAMIC,
                 former_names=(f"ways{version}",),
             ),
-            NftSet(f"learned{version}", f"{key}; {dynamic} {LEARNED_TIMEOUT};", updates=Updates.DYNAMIC),
+            NftSet(f"learned{version}", f"{key}; {dynamic} {LEARNED_TIMEOUT};", update_method=UpdateMethod.DYNAMIC),
             NftSet(
                 f"recent_hops{version}",
                 f"{key} : ether saddr; flags dynamic,timeout; timeout {RECENT_TIMEOUT};",
-                updates=Updates.DYNAMIC,
+                update_method=UpdateMethod.DYNAMIC,
             ),
         ]
         if not (internal := address_list(path.ranges, version)):

@@ -15,11 +15,11 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress
 from weave.netlink import constants as nl
-from weave.netlink.codec import KernelReply, read_fixed
+from weave.netlink.codec import KernelReply, read_header
 from weave.netlink.messages import ROUTE
 from weave.netlink.replies import Address, KernelRoute
 from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable, quote_interface
-from weave.nft.table import IP, NftSet, Table, Updates, address_sets, base_chain
+from weave.nft.table import IP, NftSet, Table, UpdateMethod, address_sets, base_chain
 
 MAX_UPLINKS = 15
 """The number of nonzero values of `UPLINK_MASK`."""
@@ -106,7 +106,7 @@ def is_routing_change(notification: KernelReply) -> bool:
     """
     if notification.kind not in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
         return notification.kind == nl.RTM_DELRULE
-    table, protocol = read_fixed(ROUTE, notification.body)[4:6]
+    table, protocol = read_header(ROUTE, notification.body)[4:6]
     is_deletion = notification.kind == nl.RTM_DELROUTE
     return protocol in _CONFIGURED and (table == nl.RT_TABLE_MAIN or (table == nl.RT_TABLE_COMPAT and is_deletion))
 
@@ -121,7 +121,7 @@ def uplink_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
             NftSet(
                 uplink.routers,
                 f"type ether_addr; flags dynamic,timeout; timeout {ROUTER_TIMEOUT}; size {MAX_ROUTERS};",
-                updates=Updates.DYNAMIC,
+                update_method=UpdateMethod.DYNAMIC,
             )
         )
         is_routed = (

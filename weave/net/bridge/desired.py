@@ -13,31 +13,31 @@ from typing import TypeVar
 from weave.addresses import mac_bytes
 from weave.names import PeerName
 from weave.net.limits import COMPARE_BATCH
-from weave.net.model import Endpoint, Forwarding, Mac, Packed
-from weave.net.plan import ForwardingChange, Local
+from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed
+from weave.net.plan import ForwardingChange, LocalEntries
 
 T = TypeVar("T")
-NO_LOCAL = Local(frozenset(), {}, frozenset())
+NO_LOCAL = LocalEntries(frozenset(), {}, frozenset())
 
 
 class DesiredForwarding:
     """Stores the desired FDB entry for every MAC, and the desired neighbour entry for every IP address."""
 
     def __init__(self) -> None:
-        self.takes_ipv6 = True
-        """Whether the bridge accepts neighbour entries of IPv6. Call `mark_all` after a change."""
-        self._marks_all = True
+        self.has_ipv6 = True
+        """Whether the bridge accepts neighbour entries of IPv6. Call `mark_all_dirty` after a change."""
+        self._is_all_dirty = True
         self._local = NO_LOCAL
         self._vteps: Mapping[PeerName, Packed] | None = None
-        self._latest: Sequence[Endpoint] | None = None
+        self._endpoint_list: Sequence[Endpoint] | None = None
         self._endpoints: dict[int, Endpoint] = {}
         """The endpoints by `id`: the same object has not changed."""
         self._by_mac: dict[Mac, tuple[Endpoint, ...]] = {}
         self._by_address: dict[Packed, tuple[Endpoint, ...]] = {}
-        self._macs: set[Mac] = set()
-        self._addresses: set[Packed] = set()
-        self._left: set[Packed] = set()
-        """Addresses of containers that have left this host since `clear_marks`."""
+        self._dirty_macs: set[Mac] = set()
+        self._dirty_addresses: set[Packed] = set()
+        self._departed_addresses: set[Packed] = set()
+        """Addresses of containers that have left this host since `clear_dirty`."""
 
     # The desired state
 
@@ -47,52 +47,52 @@ class DesiredForwarding:
         moved = {peer for peer in before.keys() | vteps.keys() if before.get(peer) != vteps.get(peer)}
         for endpoint in self._endpoints.values() if moved else ():
             if endpoint.peer in moved:
-                self._mark(_mac(endpoint))
-        self._marks_all |= self._vteps is None
+                self._mark_dirty(_mac(endpoint))
+        self._is_all_dirty |= self._vteps is None
         self._vteps = vteps
 
     def set_endpoints(self, endpoints: Sequence[Endpoint]) -> Iterator[None]:
         """Replace the remote endpoints. This generator yields after each batch, so that other tasks can run."""
-        if endpoints is self._latest:
+        if endpoints is self._endpoint_list:
             return
         current = {id(endpoint): endpoint for endpoint in endpoints}
-        for keys in slices([*(self._endpoints.keys() - current.keys())]):
+        for keys in batches([*(self._endpoints.keys() - current.keys())]):
             for key in keys:
                 self._drop(self._endpoints.pop(key))
             yield
-        for keys in slices([*(current.keys() - self._endpoints.keys())]):
+        for keys in batches([*(current.keys() - self._endpoints.keys())]):
             for key in keys:
                 self._add(current[key])
                 self._endpoints[key] = current[key]
             yield
-        self._marks_all |= self._latest is None
-        self._latest = endpoints
+        self._is_all_dirty |= self._endpoint_list is None
+        self._endpoint_list = endpoints
 
-    def set_local(self, local: Local, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
+    def set_local(self, local: LocalEntries, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
         """Replace the local MACs and IPs.
 
         `macs` and `addresses` are the container MACs and IPs that may have changed since the last call.
         """
-        self._addresses |= local.own ^ self._local.own
+        self._dirty_addresses |= local.bridge_addresses ^ self._local.bridge_addresses
         self._local = local
-        self._addresses.update(addresses)
-        self._left.update(address for address in addresses if address not in local.neighbours)
+        self._dirty_addresses.update(addresses)
+        self._departed_addresses.update(address for address in addresses if address not in local.neighbours)
         for mac in macs:
-            self._mark(mac)
+            self._mark_dirty(mac)
 
-    def mark_all(self) -> None:
+    def mark_all_dirty(self) -> None:
         """Mark all FDB and neighbour entries as dirty, so that `differences` compares them all with the kernel."""
-        self._marks_all = True
+        self._is_all_dirty = True
 
     # The difference
 
-    def differences(self, actual: Forwarding) -> Iterator[ForwardingChange]:
+    def differences(self, actual: ForwardingEntries) -> Iterator[ForwardingChange]:
         """Yield the FDB and neighbour changes in batches. Only entries marked as dirty are compared with the kernel."""
-        if self._marks_all:
-            self._macs |= self._by_mac.keys() | actual.tunnels.keys()
-            self._addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local.neighbours.keys()
-        for macs in slices(sorted(self._macs)):
-            pairs = [(mac, actual.tunnels.get(mac), self.tunnel(mac, actual)) for mac in macs]
+        if self._is_all_dirty:
+            self._dirty_macs |= self._by_mac.keys() | actual.tunnels.keys()
+            self._dirty_addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local.neighbours.keys()
+        for macs in batches(sorted(self._dirty_macs)):
+            pairs = [(mac, actual.tunnels.get(mac), self.vtep_for(mac, actual)) for mac in macs]
             yield ForwardingChange(
                 tunnels=[(mac, vtep) for mac, current, vtep in pairs if vtep is not None and vtep != current],
                 stale_tunnels=[
@@ -101,73 +101,78 @@ class DesiredForwarding:
                     if current is not None and (vtep is None or len(vtep) != len(current))
                 ],
             )
-        for addresses in slices(sorted(self._addresses)):
-            owners = [(ip, actual.neighbours.get(ip), self.neighbour(ip, actual)) for ip in addresses]
+        for addresses in batches(sorted(self._dirty_addresses)):
+            owners = [(ip, actual.neighbours.get(ip), self.mac_for(ip, actual)) for ip in addresses]
             yield ForwardingChange(
                 neighbours=[(ip, mac) for ip, current, mac in owners if mac is not None and mac != current],
                 stale_neighbours=[(ip, current) for ip, current, mac in owners if current is not None and mac is None],
             )
 
-    def clear_marks(self) -> None:
+    def clear_dirty(self) -> None:
         """Clear the dirty marks of all FDB and neighbour entries, because the kernel is now in sync."""
-        self._macs, self._addresses, self._left, self._marks_all = set(), set(), set(), False
+        self._dirty_macs = set()
+        self._dirty_addresses = set()
+        self._departed_addresses = set()
+        self._is_all_dirty = False
 
-    def tunnel(self, mac: Mac, actual: Forwarding) -> Packed | None:
+    def vtep_for(self, mac: Mac, actual: ForwardingEntries) -> Packed | None:
         """Return the VTEP address for a MAC; None if the MAC needs no FDB entry."""
         if mac in self._local.macs:
             return None
-        if self._vteps is None or self._latest is None:
+        if self._vteps is None or self._endpoint_list is None:
             return actual.tunnels.get(mac)
-        best = self._best(mac)
+        best = self._preferred_endpoint(mac)
         return None if best is None or best.peer is None else self._vteps[best.peer]
 
-    def neighbour(self, address: Packed, actual: Forwarding) -> Mac | None:
+    def mac_for(self, address: Packed, actual: ForwardingEntries) -> Mac | None:
         """Return the MAC with which the bridge answers ARP or NDP for an IP; None if the bridge must not answer."""
-        if len(address) != 4 and not self.takes_ipv6:
+        if len(address) != 4 and not self.has_ipv6:
             return None
         local = self._local.neighbours.get(address)
-        if local is not None or address in self._local.own:
+        if local is not None or address in self._local.bridge_addresses:
             return local
-        if self._vteps is None or self._latest is None:
-            return None if address in self._left else actual.neighbours.get(address)
+        if self._vteps is None or self._endpoint_list is None:
+            return None if address in self._departed_addresses else actual.neighbours.get(address)
         candidates = [
             (endpoint.peer or "", mac)
             for endpoint in self._by_address.get(address, ())
-            if (mac := _mac(endpoint)) not in self._local.macs and self._best(mac) is endpoint
+            if (mac := _mac(endpoint)) not in self._local.macs and self._preferred_endpoint(mac) is endpoint
         ]
         return min(candidates)[1] if candidates else None
 
-    def _best(self, mac: Mac) -> Endpoint | None:
+    def _preferred_endpoint(self, mac: Mac) -> Endpoint | None:
         """Return the remote endpoint with this MAC, or None. In a MAC conflict, the lowest peer name wins."""
         vteps = self._vteps or {}
         candidates = [endpoint for endpoint in self._by_mac.get(mac, ()) if endpoint.peer in vteps]
-        return min(candidates, key=_peer_of) if len(candidates) > 1 else candidates[0] if candidates else None
+        if len(candidates) == 1:
+            return candidates[0]
+        return min(candidates, key=_peer_of, default=None)
 
     # Marking
 
     def _add(self, endpoint: Endpoint) -> None:
         mac = _mac(endpoint)
         self._by_mac[mac] = (*self._by_mac.get(mac, ()), endpoint)
-        for item in endpoint.addresses:
-            address = Packed(item.packed)
+        for interface_address in endpoint.addresses:
+            address = Packed(interface_address.packed)
             self._by_address[address] = (*self._by_address.get(address, ()), endpoint)
-        self._mark(mac)
+        self._mark_dirty(mac)
 
     def _drop(self, endpoint: Endpoint) -> None:
         mac = _mac(endpoint)
-        self._mark(mac)
+        self._mark_dirty(mac)
         _remove(self._by_mac, mac, endpoint)
-        for item in endpoint.addresses:
-            _remove(self._by_address, Packed(item.packed), endpoint)
+        for address in endpoint.addresses:
+            _remove(self._by_address, Packed(address.packed), endpoint)
 
-    def _mark(self, mac: Mac) -> None:
+    def _mark_dirty(self, mac: Mac) -> None:
         """Mark the FDB and neighbour entries of a MAC and its IPs as dirty, so they are compared with the kernel."""
-        self._macs.add(mac)
+        self._dirty_macs.add(mac)
         for endpoint in self._by_mac.get(mac, ()):
-            self._addresses.update(Packed(item.packed) for item in endpoint.addresses)
+            self._dirty_addresses.update(Packed(address.packed) for address in endpoint.addresses)
 
 
-def slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield the items in batches that are small enough not to block the event loop."""
     return (items[start : start + COMPARE_BATCH] for start in range(0, len(items), COMPARE_BATCH))
 
@@ -184,7 +189,7 @@ K = TypeVar("K", Mac, Packed)
 
 
 def _remove(index: dict[K, tuple[Endpoint, ...]], key: K, endpoint: Endpoint) -> None:
-    left = tuple(item for item in index.get(key, ()) if item is not endpoint)
+    left = tuple(other for other in index.get(key, ()) if other is not endpoint)
     if left:
         index[key] = left
     else:

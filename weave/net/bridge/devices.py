@@ -23,7 +23,16 @@ from weave.errors import EnvironmentFailure
 from weave.net import limits, naming
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DEFAULT_BRIDGE, SLEEVE_VERSION, DatapathConfig
-from weave.net.plan import Alter, Create, DesiredDevice, Device, DeviceStep, Foreign, Remove, plan_devices
+from weave.net.plan import (
+    ActualDevice,
+    AlterDevice,
+    CreateDevice,
+    DesiredDevice,
+    DeviceStep,
+    NameConflict,
+    RemoveDevice,
+    plan_devices,
+)
 from weave.net.sleeve.io import tap
 from weave.netlink import constants as nl
 from weave.netlink import messages
@@ -34,7 +43,9 @@ from weave.nft.hooks import TUNNELS
 
 TAP_KIND = "tun"
 """The kernel's name for this kind of device."""
-_ON, _OFF, _ALWAYS = b"\1", b"\0", b"\2"
+_ON = b"\1"
+_OFF = b"\0"
+_ALWAYS = b"\2"
 _UNSPECIFIED = bytes(16)
 
 BRIDGE_OPTIONS = {
@@ -69,22 +80,22 @@ class DeviceResult:
     """Number of changes that were made."""
 
 
-def desired(config: DatapathConfig, mtu: int, versions: Collection[int], *, ipv6: bool) -> list[DesiredDevice]:
+def desired_devices(config: DatapathConfig, mtu: int, versions: Collection[int], *, ipv6: bool) -> list[DesiredDevice]:
     """Return the desired devices: the bridge, and a tunnel device for each item of `versions`.
 
     An item is an IP version of the underlay (for a VXLAN device) or `SLEEVE_VERSION` (for the sleeve's TAP device).
     """
     bridge = DesiredDevice(config.bridge, "bridge", naming.bridge_mac(config.peer), mtu, options=BRIDGE_OPTIONS)
     tunnels = [
-        _sleeve(config, mtu, no_link_local=ipv6)
+        _sleeve_device(config, mtu, no_link_local=ipv6)
         if version == SLEEVE_VERSION
-        else _tunnel(config, version, mtu, no_link_local=ipv6)
+        else _vxlan_device(config, version, mtu, no_link_local=ipv6)
         for version in sorted(versions)
     ]
     return [bridge, *tunnels]
 
 
-def _sleeve(config: DatapathConfig, mtu: int, *, no_link_local: bool) -> DesiredDevice:
+def _sleeve_device(config: DatapathConfig, mtu: int, *, no_link_local: bool) -> DesiredDevice:
     """Return the desired state of the sleeve process's TAP device, which has the overlay MTU."""
     return DesiredDevice(
         config.sleeve,
@@ -98,7 +109,7 @@ def _sleeve(config: DatapathConfig, mtu: int, *, no_link_local: bool) -> Desired
     )
 
 
-def _tunnel(config: DatapathConfig, version: int, mtu: int, *, no_link_local: bool) -> DesiredDevice:
+def _vxlan_device(config: DatapathConfig, version: int, mtu: int, *, no_link_local: bool) -> DesiredDevice:
     """Return the desired state of a VXLAN device, with MAC learning disabled.
 
     The device keeps the kernel's default for IPv4, which does not set DF. If the underlay MTU is smaller than expected,
@@ -120,8 +131,8 @@ def _tunnel(config: DatapathConfig, version: int, mtu: int, *, no_link_local: bo
         "vxlan",
         naming.tunnel_mac(name, config.peer),
         mtu,
-        fixed=fixed,
-        hidden={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
+        immutable_options=fixed,
+        unreported_options={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
         master=config.bridge,
         port=TUNNEL_PORT,
         no_link_local=no_link_local,
@@ -140,7 +151,7 @@ def reconcile(targets: list[DesiredDevice], netlink: Netlink, namespace: int | N
     ports = {desired.name for desired in targets if desired.master is not None}
     failed: dict[str, EnvironmentFailure] = {}
     for _ in range(limits.DEVICE_ROUNDS):
-        links = {desired.name: link for desired in targets if (link := find(netlink, desired.name)) is not None}
+        links = {desired.name: link for desired in targets if (link := find_device(netlink, desired.name)) is not None}
         steps = [step for step in plan_devices(targets, _devices(links)) if _name(step) not in failed]
         if not steps:
             return DeviceResult({name: link for name, link in links.items() if name not in failed}, failed, applied)
@@ -160,7 +171,7 @@ def reconcile(targets: list[DesiredDevice], netlink: Netlink, namespace: int | N
     )
 
 
-def find(netlink: Netlink, name: str) -> NetworkDevice | None:
+def find_device(netlink: Netlink, name: str) -> NetworkDevice | None:
     """Return the device of that name, or None."""
     try:
         return read_link(netlink.query(messages.get_link(name), f"look up {name}"))
@@ -170,10 +181,10 @@ def find(netlink: Netlink, name: str) -> NetworkDevice | None:
         raise
 
 
-def _devices(links: Mapping[str, NetworkDevice]) -> dict[str, Device]:
+def _devices(links: Mapping[str, NetworkDevice]) -> dict[str, ActualDevice]:
     names = {link.index: name for name, link in links.items()}
     return {
-        name: Device(
+        name: ActualDevice(
             index=link.index,
             kind=link.kind,
             mac=link.mac,
@@ -190,25 +201,25 @@ def _devices(links: Mapping[str, NetworkDevice]) -> dict[str, Device]:
 
 
 def _name(step: DeviceStep) -> str:
-    return step.desired.name if isinstance(step, Create) else step.name
+    return step.desired.name if isinstance(step, CreateDevice) else step.name
 
 
 def _apply(step: DeviceStep, netlink: Netlink, links: Mapping[str, NetworkDevice], namespace: int | None) -> None:
     match step:
-        case Foreign(name, kind, desired_kind):
+        case NameConflict(name, kind, desired_kind):
             raise EnvironmentFailure(
                 f"cannot create the {desired_kind} {name}: the name is taken by a device of kind "
                 f"{kind or 'unknown'}; {_advice(name, desired_kind)}"
             )
-        case Remove(name, index):
+        case RemoveDevice(name, index):
             netlink.run([messages.delete_link(index)], f"remove {name}")
-        case Create(desired) if desired.kind == TAP_KIND:
-            run_in_netns(namespace, partial(tap.make, desired.name))
-        case Create(desired):
-            data = {**desired.fixed, **desired.hidden, **desired.options}
+        case CreateDevice(desired) if desired.kind == TAP_KIND:
+            run_in_netns(namespace, partial(tap.create, desired.name))
+        case CreateDevice(desired):
+            data = {**desired.immutable_options, **desired.unreported_options, **desired.options}
             create = messages.create_link(desired.name, desired.kind, desired.mac, data)
             netlink.run([create], f"create the {desired.kind} {desired.name}")
-        case Alter():
+        case AlterDevice():
             netlink.run(_changes(step, links), f"set up {step.name}")
 
 
@@ -220,23 +231,23 @@ def _advice(name: str, kind: str) -> str:
     return f"{other_name}, or remove it (ip link delete {name})" if name == DEFAULT_BRIDGE else other_name
 
 
-def _changes(step: Alter, links: Mapping[str, NetworkDevice]) -> list[Message]:
+def _changes(step: AlterDevice, links: Mapping[str, NetworkDevice]) -> list[Message]:
     """Return the netlink messages that reconfigure a device. The last message brings the link up, if needed."""
-    found: list[Message] = []
+    changes: list[Message] = []
     if step.mac is not None:
-        found.append(messages.set_mac(step.index, step.mac))
+        changes.append(messages.set_mac(step.index, step.mac))
     if step.mtu is not None:
-        found.append(messages.set_mtu(step.index, step.mtu))
+        changes.append(messages.set_mtu(step.index, step.mtu))
     if step.options:
-        found.append(messages.set_data(step.index, step.kind, step.options))
+        changes.append(messages.set_link_data(step.index, step.kind, step.options))
     if step.remove_link_local:
-        found.append(messages.set_no_link_local(step.index))
+        changes.append(messages.set_no_link_local(step.index))
     if step.group is not None:
-        found.append(messages.set_group(step.index, step.group))
+        changes.append(messages.set_group(step.index, step.group))
     if step.master is not None and step.master in links:
-        found.append(messages.set_master(step.index, links[step.master].index))
+        changes.append(messages.set_master(step.index, links[step.master].index))
     if step.port:
-        found.append(messages.set_port(step.index, step.port))
+        changes.append(messages.set_port(step.index, step.port))
     if step.up:
-        found.append(messages.set_up(step.index))
-    return found
+        changes.append(messages.set_up(step.index))
+    return changes

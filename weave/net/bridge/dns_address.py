@@ -23,19 +23,20 @@ from weave.nft.table import IP, MASQUERADE, Table, base_chain, rule
 
 
 def forwarding_table(
-    addresses: Sequence[IPAddress], servers: Sequence[IPAddress], *, finds_sockets: bool = True
+    addresses: Sequence[IPAddress], servers: Sequence[IPAddress], *, has_socket_match: bool = True
 ) -> Table | None:
     """Return the nftables table that DNATs DNS queries round-robin to `servers` on other hosts; None without servers.
 
     `addresses` are the two DNS server IPs that clients use. All queries for the second IP are forwarded. With
-    `finds_sockets` (the kernel has nft_socket), container queries for the first IP are also forwarded while no router
-    listens. Queries from the host itself need no such rule: they get an immediate ICMP error, because local ICMP errors
-    are not rate-limited. Forwarded queries are masqueraded, so that the replies return through this host.
+    `has_socket_match` (the kernel has nft_socket), container queries for the first IP are also forwarded while no
+    router listens. Queries from the host itself need no such rule: they get an immediate ICMP error, because local ICMP
+    errors are not rate-limited. Forwarded queries are masqueraded, so that the replies return through this host.
     """
     chains: dict[str, list[str]] = {"prerouting": [], "output": [], "postrouting": []}
     for index, address in enumerate(addresses):
-        dnat, ip = _dnat(address, servers), IP[address.version]
-        if not dnat or not (index or finds_sockets):
+        dnat = _dnat(address, servers)
+        ip = IP[address.version]
+        if not dnat or not (index or has_socket_match):
             continue
         for protocol in ("udp", "tcp"):  # during NAT, only conntrack has the original port (`dns_port`)
             query = f"{ip} daddr {address} meta l4proto {protocol} ct original proto-dst {PORT}"
@@ -86,14 +87,14 @@ class DnsAddresses:
     def _desired(self) -> list[Table] | None:
         if self._servers is None:
             return None
-        table = forwarding_table(self.addresses, self._servers, finds_sockets=self._socket_match.is_supported)
+        table = forwarding_table(self.addresses, self._servers, has_socket_match=self._socket_match.is_supported)
         return [] if table is None else [table]
 
     def _add_to_bridge(self) -> None:
         with Netlink() as netlink:
             index = read_link(netlink.query(messages.get_link(self._bridge), f"find the bridge {self._bridge}")).index
             batch = [messages.add_address(index, _host_address(address)) for address in self.addresses]
-            for error in netlink.attempt(batch):
+            for error in netlink.run_all(batch):
                 if error.code != errno.EEXIST:
                     address = self.addresses[error.index]
                     raise NetlinkFailure(f"add {address} to the bridge {self._bridge}", error.code, error.reason)

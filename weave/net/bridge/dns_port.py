@@ -22,7 +22,7 @@ from weave.netlink.nftables import NFPROTO_INET, Element, transaction
 from weave.nft.hooks import DNS_PORT_REWRITE
 from weave.nft.managed import ManagedTable
 from weave.nft.runner import is_in_user_namespace
-from weave.nft.table import IP, Chain, NftSet, Table, Updates, base_chain, rule
+from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, base_chain, rule
 
 PORT = 53
 LISTEN_PORT = 6753
@@ -31,10 +31,10 @@ HAS_LISTENER = "socket transparent 0"
 _PROTOCOLS = ("udp", "tcp")
 
 
-def rewrite_table(addresses: Collection[IPAddress], *, finds_sockets: bool = True) -> Table:
+def rewrite_table(addresses: Collection[IPAddress], *, has_socket_match: bool = True) -> Table:
     """Return the nftables table that rewrites the DNS port for these IPs.
 
-    Set `finds_sockets` only if the kernel has the module nft_socket.
+    Set `has_socket_match` only if the kernel has the module nft_socket.
     """
     name = DNS_PORT_REWRITE
 
@@ -56,13 +56,13 @@ def rewrite_table(addresses: Collection[IPAddress], *, finds_sockets: bool = Tru
 
     hide = matching("d", PORT, "goto to_router", "hide weave DNS from DNAT of port 53")
     restore = matching("d", LISTEN_PORT, "goto to_port_53", "restore port 53 after DNAT")
-    deliver = ["jump to_router", *([f"{HAS_LISTENER} accept", "goto to_port_53"] if finds_sockets else [])]
+    deliver = ["jump to_router", *([f"{HAS_LISTENER} accept", "goto to_port_53"] if has_socket_match else [])]
     sets = [
         NftSet(
             f"listen{version}",
             f"type ipv{version}_addr;",
             frozenset(str(address) for address in addresses if address.version == version),
-            Updates.NETLINK,
+            UpdateMethod.NETLINK,
         )
         for version in IP
     ]
@@ -133,9 +133,10 @@ class DnsPort:
             await self._socket_match.apply(self.table)
         await self.table.run(task_status)
 
-    def rewrite_at(self, addresses: Collection[IPAddress]) -> None:
+    def set_addresses(self, addresses: Collection[IPAddress]) -> None:
         """Set the IPs on which port 53 is rewritten to the router's DNS port. The change takes effect immediately."""
-        before, self._addresses = self._addresses, frozenset(addresses)
+        before = self._addresses
+        self._addresses = frozenset(addresses)
         if before != self._addresses and not self._is_rootless:
             try:
                 self.table.update_elements(
@@ -145,7 +146,7 @@ class DnsPort:
                 self.table.trigger()  # the reconciler retries, and reports a lasting failure
 
     def _desired(self) -> list[Table]:
-        return [rewrite_table(self._addresses, finds_sockets=self._socket_match.is_supported)]
+        return [rewrite_table(self._addresses, has_socket_match=self._socket_match.is_supported)]
 
 
 def _elements(addresses: Collection[IPAddress]) -> list[Element]:

@@ -11,10 +11,10 @@ from weave.addresses import IPInterface, IPNetwork, mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net import naming
-from weave.net.containers.frames import announcement
-from weave.net.containers.gratuitous import announce
+from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.gratuitous import send_gratuitous
 from weave.net.host import inspection, sysctl
-from weave.net.host.namespace import run_in_netns, run_there_async
+from weave.net.host.namespace import run_in_netns, run_in_netns_async
 from weave.net.model import DatapathConfig, Packed, in_order
 from weave.net.overlay import Overlay
 from weave.net.repairs import Repairs
@@ -28,12 +28,12 @@ class BridgeAddresses:
     """Owns the addresses of the bridge."""
 
     def __init__(
-        self, config: DatapathConfig, overlay: Overlay, netlink: Netlink, where: int | None, repairs: Repairs
+        self, config: DatapathConfig, overlay: Overlay, netlink: Netlink, namespace: int | None, repairs: Repairs
     ) -> None:
         self._config = config
         self._overlay = overlay
         self._netlink = netlink
-        self._namespace = where
+        self._namespace = namespace
         self._repairs = repairs
         self.has_enabled_forwarding = False
         self._addresses: set[IPInterface] = set()
@@ -43,9 +43,9 @@ class BridgeAddresses:
         """The addresses whose subnets this host routes to external hosts, with or without masquerading."""
 
     @property
-    def own(self) -> frozenset[Packed]:
+    def packed_addresses(self) -> frozenset[Packed]:
         """Return the IP addresses that weave assigned to the bridge, in packed form."""
-        return frozenset(Packed(item.packed) for item in self._addresses)
+        return frozenset(Packed(address.packed) for address in self._addresses)
 
     @property
     def addresses(self) -> list[IPInterface]:
@@ -55,7 +55,7 @@ class BridgeAddresses:
     @property
     def exposed(self) -> frozenset[IPNetwork]:
         """Return the container subnets that `weave expose` has made reachable from external hosts through this host."""
-        return frozenset(item.network for item in self._exposed)
+        return frozenset(address.network for address in self._exposed)
 
     def adopt(self) -> None:
         """Treat all IPs that are on the bridge at start-up as weave's. `restore` later replaces this set of IPs."""
@@ -63,8 +63,8 @@ class BridgeAddresses:
 
     def reconcile(self) -> None:
         """Add missing addresses to the bridge. Also enable IPv4 forwarding if an IPv4 subnet is masqueraded."""
-        if any(item.version == 4 for item in self._masqueraded) and self._enable_forwarding():
-            self._repairs.note(
+        if any(address.version == 4 for address in self._masqueraded) and self._enable_forwarding():
+            self._repairs.record(
                 "forward",
                 "another program set net.ipv4.ip_forward to 0, which cut off containers from "
                 "external hosts; the router set it to 1 again",
@@ -90,7 +90,7 @@ class BridgeAddresses:
         await self._set_subnets(self._addresses)
         self._add(missing)
         await self._update_masquerading()
-        await self._announce(missing)
+        await self._send_gratuitous(missing)
 
     async def add(self, interface: IPInterface) -> bool:
         """Add an address to the bridge; return whether the address is new."""
@@ -99,20 +99,20 @@ class BridgeAddresses:
         await self._set_subnets({*self._addresses, interface})
         self._add([interface])
         self._addresses.add(interface)
-        await self._announce([interface])
+        await self._send_gratuitous([interface])
         return True
 
-    async def _announce(self, interfaces: Collection[IPInterface]) -> None:
+    async def _send_gratuitous(self, interfaces: Collection[IPInterface]) -> None:
         mac = mac_bytes(naming.bridge_mac(self._config.peer))
-        frames = [announcement(mac, interface.packed) for interface in interfaces]
+        frames = [gratuitous_frame(mac, interface.packed) for interface in interfaces]
         if frames:
-            await run_there_async(self._namespace, partial(announce, self._config.bridge, frames))
+            await run_in_netns_async(self._namespace, partial(send_gratuitous, self._config.bridge, frames))
 
     async def remove(self, interface: IPInterface) -> bool:
         """Remove an address from the bridge; return whether weave had assigned it."""
         known = interface in self._addresses
         self._addresses.discard(interface)
-        self._netlink.attempt([messages.delete_address(self._overlay.bridge, interface)])
+        self._netlink.run_all([messages.delete_address(self._overlay.bridge, interface)])
         await self._set_subnets(self._addresses)
         return known
 
@@ -135,7 +135,8 @@ class BridgeAddresses:
 
     async def _update_masquerading(self) -> None:
         """Update the set of subnets that the firewall masquerades."""
-        before, after = self._overlay.firewall.masqueraded, frozenset(item.network for item in self._masqueraded)
+        before = self._overlay.firewall.masqueraded
+        after = frozenset(address.network for address in self._masqueraded)
         if any(subnet.version == 4 for subnet in after):
             self._enable_forwarding()
         if after == before:
@@ -168,7 +169,7 @@ class BridgeAddresses:
         return was_off
 
     def _add(self, interfaces: list[IPInterface]) -> None:
-        batch = [messages.add_address(self._overlay.bridge, item) for item in interfaces]
-        for error in self._netlink.attempt(batch):
+        batch = [messages.add_address(self._overlay.bridge, address) for address in interfaces]
+        for error in self._netlink.run_all(batch):
             if error.code != errno.EEXIST:
                 raise NetlinkFailure(f"add {interfaces[error.index]} to the bridge", error.code, error.reason)

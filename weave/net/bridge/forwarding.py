@@ -18,13 +18,13 @@ from typing import TypeVar
 
 from weave.net.bridge.groups import BLACK_HOLE
 from weave.net.limits import PROGRAM_SLICE
-from weave.net.model import SLEEVE, SLEEVE_VERSION, Forwarding, Mac, Packed
+from weave.net.model import SLEEVE, SLEEVE_VERSION, ForwardingEntries, Mac, Packed
 from weave.net.plan import ForwardingChange
 from weave.netlink import messages
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NTF_EXT_LEARNED
-from weave.netlink.replies import Entry, read_entry
+from weave.netlink.replies import RawNeighbour, read_raw_neighbour
 
 T = TypeVar("T")
 ADDRESS_BYTES = {SLEEVE_VERSION: len(SLEEVE), 4: messages.IPV4_OCTETS, 6: messages.IPV6_OCTETS}
@@ -48,25 +48,27 @@ class ForwardingTable:
         self._bridge = 0
         self._tunnels: dict[int, int] = {}
         self._floods: set[Packed] = set()
-        self._copies: set[tuple[Mac, Packed]] = set()
+        self._multicast_entries: set[tuple[Mac, Packed]] = set()
         self._macs: dict[Mac, Packed] = {}
         self._neighbours: dict[Packed, Mac] = {}
 
     @property
-    def actual(self) -> Forwarding:
+    def actual(self) -> ForwardingEntries:
         """Return the cached copy of the kernel's FDB and neighbour entries."""
-        return Forwarding(frozenset(self._floods), self._macs, self._neighbours, frozenset(self._copies))
+        return ForwardingEntries(
+            frozenset(self._floods), self._macs, self._neighbours, frozenset(self._multicast_entries)
+        )
 
     def neighbour(self, address: Packed) -> Mac | None:
         """Return the expected MAC in the neighbour entry for an IP address."""
         return self._neighbours.get(address)
 
-    def has_forward(self, mac: Mac, vtep: Packed | None) -> bool:
+    def has_fdb_entry(self, mac: Mac, vtep: Packed | None) -> bool:
         """Return whether the cache has an FDB entry for this MAC and VTEP. A VTEP of None selects the bridge's FDB."""
         if mac == FLOOD:
             return vtep in self._floods
         if mac[0] & _GROUP_BIT:
-            return (mac, vtep) in self._copies
+            return (mac, vtep) in self._multicast_entries
         cached = self._macs.get(mac)
         return cached is not None and vtep in (None, cached)
 
@@ -76,40 +78,44 @@ class ForwardingTable:
         No other task may use the connection `netlink` until the iterator ends. `tunnels` holds the device index for
         each IP version of the underlay. The cache changes only after everything has been read.
         """
-        found = ForwardingTable(netlink)
+        table = ForwardingTable(netlink)
         for version, device in sorted(tunnels.items()):
-            yield from found._read_tunnel(version, device)
+            yield from table._read_tunnel(version, device)
         for version in (4, 6):
-            for entries in _listed(netlink, messages.dump_neighbours(version), "list neighbours"):
+            for entries in _dump_entries(netlink, messages.dump_neighbours(version), "list neighbours"):
                 for entry in entries:
                     if entry.device == bridge and entry.protocol == messages.PROTOCOL and entry.destination is not None:
-                        found._neighbours[Packed(entry.destination)] = Mac(entry.mac)
+                        table._neighbours[Packed(entry.destination)] = Mac(entry.mac)
                 yield len(entries)
-        self._bridge, self._tunnels = bridge, {ADDRESS_BYTES[version]: device for version, device in tunnels.items()}
-        self._floods, self._copies = found._floods, found._copies
-        self._macs, self._neighbours = found._macs, found._neighbours
+        self._bridge = bridge
+        self._tunnels = {ADDRESS_BYTES[version]: device for version, device in tunnels.items()}
+        self._floods = table._floods
+        self._multicast_entries = table._multicast_entries
+        self._macs = table._macs
+        self._neighbours = table._neighbours
 
     def _read_tunnel(self, version: int, device: int) -> Iterator[int]:
         halves: dict[Mac, list[Packed | None]] = {}
-        for entries in _listed(self._netlink, messages.dump_forwarding(device), "list forwarding entries"):
+        for entries in _dump_entries(self._netlink, messages.dump_fdb(device), "list forwarding entries"):
             for entry in entries:
                 if entry.device != device:
                     continue
-                mac, vtep = Mac(entry.mac), None if entry.destination is None else Packed(entry.destination)
+                mac = Mac(entry.mac)
+                vtep = None if entry.destination is None else Packed(entry.destination)
                 if mac == FLOOD and vtep is not None:
                     self._floods.add(vtep)
                 elif mac[0] & _GROUP_BIT and vtep is not None:
-                    self._copies.add((mac, vtep))
+                    self._multicast_entries.add((mac, vtep))
                 elif vtep is not None or (entry.in_bridge and entry.flags & NTF_EXT_LEARNED):
                     halves.setdefault(mac, []).append(vtep)
             yield len(entries)
-        for found in _slices([*halves.items()]):
-            for mac, vteps in found:
+        for batch in _batches([*halves.items()]):
+            for mac, vteps in batch:
                 known = [vtep for vtep in vteps if vtep is not None]
                 self._macs[mac] = known[0] if len(known) == 1 and len(vteps) == 2 else _INCOMPLETE[version]
                 if len(known) > 1:  # replacing one entry would leave the other entries
-                    self._copies.update((mac, vtep) for vtep in known)
-            yield len(found)
+                    self._multicast_entries.update((mac, vtep) for vtep in known)
+            yield len(batch)
 
     def apply(self, change: ForwardingChange) -> Iterator[int]:
         """Apply FDB and neighbour changes in batches. Yield the number of netlink messages in each batch.
@@ -117,61 +123,61 @@ class ForwardingTable:
         The cache is updated after each batch, before another task can read the kernel's notifications for that batch.
         After an error, call `read` before applying the next change.
         """
-        for vteps in _slices(change.floods):
+        for vteps in _batches(change.floods):
             done = self._set([messages.add_flood(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps])
             self._floods.update(vteps)
             yield done
-        for copies in _slices(change.copies):
-            done = self._set([self._copy(mac, vtep) for mac, vtep in copies])
-            self._copies.update(copies)
+        for copies in _batches(change.multicast_entries):
+            done = self._set([self._add_multicast(mac, vtep) for mac, vtep in copies])
+            self._multicast_entries.update(copies)
             yield done
-        for copies in _slices(change.stale_copies):
-            done = self._remove([self._no_copy(mac, vtep) for mac, vtep in copies])
-            self._copies.difference_update(copies)
+        for copies in _batches(change.stale_multicast_entries):
+            done = self._remove([self._delete_multicast(mac, vtep) for mac, vtep in copies])
+            self._multicast_entries.difference_update(copies)
             yield done
-        for tunnels in _slices(change.tunnels):
-            done = self._set([message for mac, vtep in tunnels for message in self._tunnel(mac, vtep)])
+        for tunnels in _batches(change.tunnels):
+            done = self._set([message for mac, vtep in tunnels for message in self._set_unicast(mac, vtep)])
             self._macs.update(tunnels)
             yield done
-        for neighbours in _slices(change.neighbours):
+        for neighbours in _batches(change.neighbours):
             done = self._set([messages.set_neighbour(self._bridge, ip, mac) for ip, mac in neighbours])
             self._neighbours.update(neighbours)
             yield done
-        for neighbours in _slices(change.stale_neighbours):
+        for neighbours in _batches(change.stale_neighbours):
             done = self._remove([messages.delete_neighbour(self._bridge, ip, mac) for ip, mac in neighbours])
             for ip, _ in neighbours:
                 del self._neighbours[ip]
             yield done
-        for tunnels in _slices(change.stale_tunnels):
-            done = self._remove([message for mac, vtep in tunnels for message in self._no_tunnel(mac, vtep)])
+        for tunnels in _batches(change.stale_tunnels):
+            done = self._remove([message for mac, vtep in tunnels for message in self._delete_unicast(mac, vtep)])
             for mac, vtep in tunnels:
                 if self._macs.get(mac) == vtep:
                     del self._macs[mac]
             yield done
-        for vteps in _slices(change.stale_floods):
-            done = self._remove([messages.delete_tunnel(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps])
+        for vteps in _batches(change.stale_floods):
+            done = self._remove([messages.delete_vxlan_fdb(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps])
             self._floods.difference_update(vteps)
             yield done
 
-    def _tunnel(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
+    def _set_unicast(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
         device = self._tunnels[len(vtep)]
         if vtep == SLEEVE:
-            return (messages.set_port_of(device, mac),)
-        return messages.set_tunnel(device, mac, vtep), messages.set_port_of(device, mac)
+            return (messages.set_bridge_fdb(device, mac),)
+        return messages.set_vxlan_fdb(device, mac, vtep), messages.set_bridge_fdb(device, mac)
 
-    def _no_tunnel(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
+    def _delete_unicast(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
         device = self._tunnels[len(vtep)]
         if vtep == SLEEVE:
-            return (messages.delete_port_of(device, mac),)
-        return messages.delete_port_of(device, mac), messages.delete_tunnel(device, mac, vtep)
+            return (messages.delete_bridge_fdb(device, mac),)
+        return messages.delete_bridge_fdb(device, mac), messages.delete_vxlan_fdb(device, mac, vtep)
 
-    def _copy(self, mac: Mac, vtep: Packed) -> Message:
+    def _add_multicast(self, mac: Mac, vtep: Packed) -> Message:
         device = self._tunnels[len(vtep)]
         return (messages.add_blackhole if vtep in _BLACK_HOLES else messages.add_flood)(device, mac, vtep)
 
-    def _no_copy(self, mac: Mac, vtep: Packed) -> Message:
+    def _delete_multicast(self, mac: Mac, vtep: Packed) -> Message:
         device = self._tunnels[len(vtep)]
-        return (messages.delete_blackhole if vtep in _BLACK_HOLES else messages.delete_tunnel)(device, mac, vtep)
+        return (messages.delete_blackhole if vtep in _BLACK_HOLES else messages.delete_vxlan_fdb)(device, mac, vtep)
 
     def _set(self, batch: Sequence[Message]) -> int:
         return self._run(batch, "add forwarding entries", frozenset({errno.EEXIST}))
@@ -180,19 +186,19 @@ class ForwardingTable:
         return self._run(batch, "remove forwarding entries", _NOT_FOUND)
 
     def _run(self, batch: Sequence[Message], subject: str, ignored: frozenset[int]) -> int:
-        for error in self._netlink.attempt(batch):
+        for error in self._netlink.run_all(batch):
             if error.code not in ignored:
                 raise NetlinkFailure(subject, error.code, error.reason)
         return len(batch)
 
 
-def _listed(netlink: Netlink, request: Message, subject: str) -> Iterator[list[Entry]]:
+def _dump_entries(netlink: Netlink, request: Message, subject: str) -> Iterator[list[RawNeighbour]]:
     """Dump the kernel's FDB or neighbour entries, and yield them in batches."""
-    for bodies, is_interrupted in netlink.pieces(request, subject):
+    for bodies, is_interrupted in netlink.dump_batches(request, subject):
         if is_interrupted:
             raise NetlinkFailure(subject, errno.EAGAIN, "the forwarding table changed during the netlink dump")
-        yield [read_entry(body) for body in bodies]
+        yield [read_raw_neighbour(body) for body in bodies]
 
 
-def _slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
     return (items[start : start + PROGRAM_SLICE] for start in range(0, len(items), PROGRAM_SLICE))

@@ -19,10 +19,12 @@ from weave.addresses import IPAddress
 from weave.names import PeerName
 from weave.net.model import Mac, Packed
 
-PREFIX4, PREFIX6 = b"\x01\x00\x5e", b"\x33\x33"
+PREFIX4 = b"\x01\x00\x5e"
+PREFIX6 = b"\x33\x33"
 LOCAL_BLOCK4 = b"\x00\x00"
 """The fourth and fifth byte of a MAC, for the groups in 224.0.0.0/24."""
-FIRST_PRUNED6, LAST_PRUNED6 = 0x0002_0000, 0xFEFF_FFFF
+FIRST_PRUNED6 = 0x0002_0000
+LAST_PRUNED6 = 0xFEFF_FFFF
 BLACK_HOLE = {4: Packed(bytes([127, 0, 0, 1])), 6: Packed(bytes(15) + b"\1")}
 """The blackhole address for groups without members behind a VXLAN device, by IP version."""
 
@@ -53,13 +55,15 @@ def is_pruned(mac: Mac) -> bool:
     return mac.startswith(PREFIX6) and FIRST_PRUNED6 <= int.from_bytes(mac[2:]) <= LAST_PRUNED6
 
 
-def copies(receivers: Receivers, vteps: Mapping[PeerName, Packed], floods: Iterable[Packed]) -> set[tuple[Mac, Packed]]:
+def multicast_entries(
+    receivers: Receivers, vteps: Mapping[PeerName, Packed], floods: Iterable[Packed]
+) -> set[tuple[Mac, Packed]]:
     """Return the multicast FDB entries for head-end replication: one per group MAC and receiving VTEP."""
     sizes = {len(vtep) for vtep in floods}
     black_holes = [vtep for vtep in BLACK_HOLE.values() if len(vtep) in sizes]
-    found: set[tuple[Mac, Packed]] = set()
+    entries: set[tuple[Mac, Packed]] = set()
     for mac, peers in receivers.items():
         targets = {vteps[peer] for peer in peers if vteps.get(peer)}
         served = {len(target) for target in targets}
-        found |= {(mac, target) for target in (*targets, *(item for item in black_holes if len(item) not in served))}
-    return found
+        entries |= {(mac, target) for target in (*targets, *(vtep for vtep in black_holes if len(vtep) not in served))}
+    return entries

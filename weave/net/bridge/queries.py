@@ -17,7 +17,9 @@ _ALL_SYSTEMS = IPv4Address("224.0.0.1")
 _LOWEST = IPv6Address("fe80::1").packed
 """The source of MLD queries must be a link-local address. No reply is sent to it."""
 _IP4 = Struct(">BBHHHBBH4s4s4s")
-_IGMP, _IGMP_QUERY, _MLD_QUERY = 2, 0x11, 130
+_IGMP = 2
+_IGMP_QUERY = 0x11
+_MLD_QUERY = 130
 _ROUTER_ALERT4 = bytes([148, 4, 0, 0])
 _ROUTER_ALERT6 = bytes([ICMPV6, 0, 5, 2, 0, 0, 1, 0])
 _NETWORK_CONTROL = 0xC0
@@ -28,12 +30,12 @@ def queries(mac: bytes) -> tuple[bytes, bytes]:
     mld = bytes([_MLD_QUERY, 0, 0, 0]) + (MAX_RESPONSE_S * 1000).to_bytes(2) + bytes(18)
     return (
         mac_of(_ALL_SYSTEMS) + mac + ETHERTYPE_IPV4.to_bytes(2) + _igmp_query(),
-        to_all_nodes(mac, _LOWEST, mld, hops=1, options=_ROUTER_ALERT6),
+        to_all_nodes(mac, _LOWEST, mld, hop_limit=1, options=_ROUTER_ALERT6),
     )
 
 
 def _igmp_query() -> bytes:
-    message = with_checksum(bytes([_IGMP_QUERY, MAX_RESPONSE_S * 10]) + bytes(6), at=2)
+    message = with_checksum(bytes([_IGMP_QUERY, MAX_RESPONSE_S * 10]) + bytes(6), offset=2)
     length = _IP4.size + len(message)
     header = _IP4.pack(
         4 << 4 | _IP4.size // 4,
@@ -48,4 +50,4 @@ def _igmp_query() -> bytes:
         _ALL_SYSTEMS.packed,
         _ROUTER_ALERT4,
     )
-    return with_checksum(header, at=10) + message
+    return with_checksum(header, offset=10) + message

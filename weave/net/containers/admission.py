@@ -4,7 +4,7 @@ Admitted addresses are in the sets `admitted4` and `admitted6` of the table `bri
 waits for the result, so this module uses netlink instead of running `nft`. A query takes tens of microseconds.
 
 If the table does not exist, either no controller is used, or the controller has not started yet after a boot. Only the
-operator knows which. So there are two checks: `is_guarded` for the table, and `are_admitted` for addresses.
+operator knows which. So there are two checks: `has_policy_table` for the table, and `are_admitted` for addresses.
 
 Layout of a netlink query, which starts with `struct nfgenmsg`:
 
@@ -26,7 +26,7 @@ _NO_TABLE = frozenset({errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno
 """The table does not exist, or the kernel has no nf_tables for bridges."""
 
 
-def is_guarded() -> bool:
+def has_policy_table() -> bool:
     """Return whether the policy controller's nftables table exists in the calling thread's network namespace."""
     with Netlink(NETLINK_NETFILTER) as netfilter:
         return _exists(netfilter, get_table(NFPROTO_BRIDGE, ADMISSION.name), _NO_TABLE)
@@ -43,11 +43,11 @@ def are_admitted(netfilter: Netlink, addresses: Sequence[IPAddress]) -> bool:
     return all(_exists(netfilter, get_element(element), NOT_FOUND) for element in elements)
 
 
-def _exists(netfilter: Netlink, message: Message, absent: frozenset[int]) -> bool:
+def _exists(netfilter: Netlink, message: Message, absent_errnos: frozenset[int]) -> bool:
     try:
         netfilter.query(message, "check which addresses the policy controller has admitted")
     except NetlinkFailure as exc:
-        if exc.code in absent:
+        if exc.code in absent_errnos:
             return False
         raise
     return True

@@ -8,7 +8,7 @@ falls back to the old route.
 from collections.abc import Iterable, Mapping
 
 from weave.netlink import messages
-from weave.netlink.codec import Message, attribute, read_attributes, read_fixed, read_u32, u32
+from weave.netlink.codec import Message, attribute, read_attributes, read_header, read_u32, u32
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NLM_F_CREATE, NLM_F_EXCL, RT_TABLE_MAIN, RTA_PRIORITY, RTA_TABLE, RTM_NEWROUTE
 
@@ -16,17 +16,18 @@ RESERVE_METRIC = 6784
 """The metric of the first fallback route. Each later fallback route gets a lower metric, and is preferred."""
 METRICS = {4: 0, 6: 1024}
 """The metric that the kernel gives to a route without one, by IP version."""
-RTM_DELROUTE, RTNH_F_ONLINK = 25, 4
+RTM_DELROUTE = 25
+RTNH_F_ONLINK = 4
 
 
-def replace_default_route(inside: Netlink, route: Message, version: int, subject: str) -> None:
+def replace_default_route(container_netlink: Netlink, route: Message, version: int, subject: str) -> None:
     """Add a default route in the netlink socket's namespace. Keep the old default route with a higher metric."""
-    for exchange in plan_reserve(inside.dump(messages.dump_routes(version), "list routes"), version):
-        inside.run(exchange, f"{subject}: raise the metric of the present default route")
-    inside.run([route], f"{subject}: add a default route")
+    for exchange in plan_backup_routes(container_netlink.dump(messages.dump_routes(version), "list routes"), version):
+        container_netlink.run(exchange, f"{subject}: raise the metric of the present default route")
+    container_netlink.run([route], f"{subject}: add a default route")
 
 
-def plan_reserve(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
+def plan_backup_routes(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
     """Return netlink messages that give a higher metric to each default route that has the kernel's default metric."""
     routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)
@@ -41,7 +42,7 @@ def plan_reserve(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
 
 
 def _is_default(body: bytes) -> bool:
-    _, prefix, _, _, table, *_ = read_fixed(messages.ROUTE, body)
+    _, prefix, _, _, table, *_ = read_header(messages.ROUTE, body)
     return prefix == 0 and table == RT_TABLE_MAIN
 
 
@@ -55,7 +56,7 @@ def change_route(kind: int, body: bytes, changes: Mapping[int, int]) -> Message:
 
     `changes` overrides attributes of the route: its metric or its routing table.
     """
-    family, prefix, source, service, table, *fields, flags = read_fixed(messages.ROUTE, body)
+    family, prefix, source, service, table, *fields, flags = read_header(messages.ROUTE, body)
     header = messages.ROUTE.pack(
         family, prefix, source, service, 0 if RTA_TABLE in changes else table, *fields, flags & RTNH_F_ONLINK
     )

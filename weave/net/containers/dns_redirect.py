@@ -16,7 +16,7 @@ DEFAULTS = ("8.8.8.8", "8.8.4.4")
 """The name servers that Docker falls back to if the host's name servers are on loopback."""
 
 
-def redirect_rules(servers: Iterable[str], answering: IPAddress) -> str:
+def redirect_rules(servers: Iterable[str], resolver: IPAddress) -> str:
     """Return the nft commands that replace a container's table of DNS redirection (DNAT) rules."""
     addresses = [ip_address(without_zone(server)) for server in servers]
     upstreams = {address for address in addresses if address.version == 4 and not address.is_loopback}
@@ -27,11 +27,11 @@ delete table {REDIRECT}
 table {REDIRECT} {{
     chain queries {{
         {hook_text(REDIRECT, "queries")}
-        ip daddr {{ {listed} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {answering}
+        ip daddr {{ {listed} }} meta l4proto {{ tcp, udp }} th dport 53 dnat to {resolver}
     }}
     chain source {{
         {hook_text(REDIRECT, "source")}
-        ip daddr {answering} meta l4proto {{ tcp, udp }} th dport 53 masquerade
+        ip daddr {resolver} meta l4proto {{ tcp, udp }} th dport 53 masquerade
     }}
 }}
 """

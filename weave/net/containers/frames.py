@@ -16,26 +16,43 @@ _ALL_NODES = IPv6Address("ff02::1").packed
 _ARP = Struct(">6s6sH HHBBH 6s4s6s4s")
 _IP6 = Struct(">6s6sH IHBB 16s16s")
 _ADVERTISEMENT = Struct(">BBHI16s BB6s")
-ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6 = 0x0806, 0x0800, 0x86DD
-_ETHERNET, _REQUEST = 1, 1
-ICMPV6, _HOP_BY_HOP = 58, 0
+ETHERTYPE_ARP = 0x0806
+ETHERTYPE_IPV4 = 0x0800
+ETHERTYPE_IPV6 = 0x86DD
+_ETHERNET = 1
+_REQUEST = 1
+ICMPV6 = 58
+_HOP_BY_HOP = 0
 _HOPS = 255
 _NEIGHBOUR_ADVERTISEMENT = 136
 _OVERRIDE = 0x20000000
 _TARGET_LINK_ADDRESS = 2
 
 
-def announcement(mac: bytes, packed: bytes) -> bytes:
+def gratuitous_frame(mac: bytes, packed_address: bytes) -> bytes:
     """Return a gratuitous ARP frame for an IPv4 address, or an unsolicited neighbour advertisement for IPv6."""
-    if len(packed) == _IPV4_BYTES:
+    if len(packed_address) == _IPV4_BYTES:
         return _ARP.pack(
-            _BROADCAST, mac, ETHERTYPE_ARP, _ETHERNET, ETHERTYPE_IPV4, 6, 4, _REQUEST, mac, packed, bytes(6), packed
+            _BROADCAST,
+            mac,
+            ETHERTYPE_ARP,
+            _ETHERNET,
+            ETHERTYPE_IPV4,
+            6,
+            4,
+            _REQUEST,
+            mac,
+            packed_address,
+            bytes(6),
+            packed_address,
         )
-    message = _ADVERTISEMENT.pack(_NEIGHBOUR_ADVERTISEMENT, 0, 0, _OVERRIDE, packed, _TARGET_LINK_ADDRESS, 1, mac)
-    return to_all_nodes(mac, packed, message, hops=_HOPS)
+    message = _ADVERTISEMENT.pack(
+        _NEIGHBOUR_ADVERTISEMENT, 0, 0, _OVERRIDE, packed_address, _TARGET_LINK_ADDRESS, 1, mac
+    )
+    return to_all_nodes(mac, packed_address, message, hop_limit=_HOPS)
 
 
-def to_all_nodes(mac: bytes, source: bytes, message: bytes, *, hops: int, options: bytes = b"") -> bytes:
+def to_all_nodes(mac: bytes, source: bytes, message: bytes, *, hop_limit: int, options: bytes = b"") -> bytes:
     """Return the Ethernet frame of an ICMPv6 message to all nodes on the link, with these hop-by-hop `options`."""
     pseudo = source + _ALL_NODES + len(message).to_bytes(4) + bytes([0, 0, 0, ICMPV6])
     header = _IP6.pack(
@@ -45,8 +62,8 @@ def to_all_nodes(mac: bytes, source: bytes, message: bytes, *, hops: int, option
         6 << 28,
         len(options) + len(message),
         _HOP_BY_HOP if options else ICMPV6,
-        hops,
+        hop_limit,
         source,
         _ALL_NODES,
     )
-    return header + options + with_checksum(message, at=2, pseudo=pseudo)
+    return header + options + with_checksum(message, offset=2, pseudo_header=pseudo)

@@ -11,7 +11,7 @@ from weave.addresses import EVERYWHERE, IPAddress
 from weave.errors import LocalError
 from weave.net.containers.default_route import replace_default_route
 from weave.net.containers.veth import link_named
-from weave.net.host.namespace import namespace, run_there_async
+from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 
@@ -19,7 +19,7 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 async def use_gateways(netns: Path, interface: str, gateways: Sequence[IPAddress]) -> None:
     """For each gateway, replace the default route of its address family with a route through this interface."""
     with namespace(netns) as descriptor:
-        await run_there_async(descriptor, lambda _: _replace(interface, gateways))
+        await run_in_netns_async(descriptor, lambda _: _replace(interface, gateways))
 
 
 def _replace(interface: str, gateways: Sequence[IPAddress]) -> None:

@@ -1,7 +1,7 @@
 """Send gratuitous ARP, neighbour advertisements and multicast queries on an interface. Blocking.
 
 Two steps are slow: flooding a broadcast to every bridge port, and closing a packet socket, for which the kernel
-synchronises all CPUs. `announce` defers both steps, so that its caller can run them on another thread.
+synchronises all CPUs. `send_gratuitous` defers both steps, so that its caller can run them on another thread.
 """
 
 import errno
@@ -19,12 +19,12 @@ GOING_DOWN = frozenset({errno.ENODEV, errno.ENXIO, errno.ENETDOWN, errno.ENOBUFS
 """The errors of an interface that is being removed. They are ignored, because its frames are no longer needed."""
 
 
-def announce(interface: str, frames: Sequence[bytes], later: ExitStack) -> None:
-    """Prepare gratuitous ARP and NDP frames for an interface. They are sent when the exit stack `later` closes."""
+def send_gratuitous(interface: str, frames: Sequence[bytes], deferred: ExitStack) -> None:
+    """Prepare gratuitous ARP and NDP frames for an interface. They are sent when the exit stack `deferred` closes."""
     if not frames:
         return
     try:
-        raw = later.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0))
+        raw = deferred.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0))
         raw.bind((interface, 0))
     except OSError as exc:
         if exc.errno not in GOING_DOWN:
@@ -32,13 +32,13 @@ def announce(interface: str, frames: Sequence[bytes], later: ExitStack) -> None:
                 f"cannot open a packet socket on {interface}: {exc.strerror}; weave needs CAP_NET_RAW"
             ) from exc
     else:
-        later.callback(_send, raw, interface, frames)
+        deferred.callback(_send, raw, interface, frames)
 
 
-def _send(raw: socket.socket, interface: str, frames: Sequence[bytes]) -> None:
+def _send(packet_socket: socket.socket, interface: str, frames: Sequence[bytes]) -> None:
     try:
         for frame in frames:
-            raw.send(frame)
+            packet_socket.send(frame)
     except OSError as exc:
         if exc.errno not in GOING_DOWN:
             log.warning(

@@ -20,8 +20,10 @@ TABLE = 6784
 PRIORITY = 100
 """Priority of the routing rule for this table. The rule for the main table has 32766, so the kernel uses it later."""
 _FAMILY = {4: AF_INET, 6: AF_INET6}
-_RTM_NEWRULE, _RTM_DELRULE = 32, 33
-_FRA_PRIORITY, _TO_TABLE = 6, 1
+_RTM_NEWRULE = 32
+_RTM_DELRULE = 33
+_FRA_PRIORITY = 6
+_TO_TABLE = 1
 PURPOSE = "hide a container's routes from Docker"
 
 
@@ -29,26 +31,26 @@ def hide_routes(subnets: Sequence[IPNetwork]) -> None:
     """Move the routes that overlap these subnets from the main table to a temporary routing table."""
     with Netlink() as inside:
         for subnet in subnets:
-            found = plan_hiding(inside.dump(messages.dump_routes(subnet.version), "list routes"), subnet)
-            if found:
-                inside.attempt([_rule(_RTM_NEWRULE, subnet.version)])  # it may be there already
-                _move(inside, found)
+            steps = plan_hiding(inside.dump(messages.dump_routes(subnet.version), "list routes"), subnet)
+            if steps:
+                inside.run_all([_rule(_RTM_NEWRULE, subnet.version)])  # it may be there already
+                _move(inside, steps)
 
 
-def show_routes() -> None:
+def restore_routes() -> None:
     """Move the routes in the temporary routing table back to the main table."""
     with Netlink() as inside:
         for version in _FAMILY:
-            found = plan_showing(inside.dump(messages.dump_routes(version), "list routes"))
-            if found:
-                _move(inside, found)
-                inside.attempt([_rule(_RTM_DELRULE, version)])
+            steps = plan_restoring(inside.dump(messages.dump_routes(version), "list routes"))
+            if steps:
+                _move(inside, steps)
+                inside.run_all([_rule(_RTM_DELRULE, version)])
 
 
-def _move(inside: Netlink, steps: Sequence[tuple[Message, Message]]) -> None:
+def _move(container_netlink: Netlink, steps: Sequence[tuple[Message, Message]]) -> None:
     """Add each route to its new routing table, then delete it from the old table."""
-    inside.run([added for added, _ in steps], PURPOSE)
-    inside.run([deleted for _, deleted in steps], PURPOSE)
+    container_netlink.run([added for added, _ in steps], PURPOSE)
+    container_netlink.run([deleted for _, deleted in steps], PURPOSE)
 
 
 def plan_hiding(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
@@ -56,7 +58,7 @@ def plan_hiding(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Messag
     return [_moved(body, RT_TABLE_MAIN, TABLE) for body in bodies if _overlaps(body, subnet)]
 
 
-def plan_showing(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]:
+def plan_restoring(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]:
     """Return the netlink messages that move routes from the temporary table back to the main table."""
     return [
         _moved(body, TABLE, RT_TABLE_MAIN)
@@ -75,8 +77,11 @@ def _overlaps(body: bytes, subnet: IPNetwork) -> bool:
     )
 
 
-def _moved(body: bytes, before: int, after: int) -> tuple[Message, Message]:
-    return (change_route(RTM_NEWROUTE, body, {RTA_TABLE: after}), change_route(RTM_DELROUTE, body, {RTA_TABLE: before}))
+def _moved(body: bytes, old_table: int, new_table: int) -> tuple[Message, Message]:
+    return (
+        change_route(RTM_NEWROUTE, body, {RTA_TABLE: new_table}),
+        change_route(RTM_DELROUTE, body, {RTA_TABLE: old_table}),
+    )
 
 
 def _rule(kind: int, version: int) -> Message:

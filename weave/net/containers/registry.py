@@ -23,7 +23,7 @@ class VethRecord:
     """Interface index of the host end. The same name with another index is another veth pair."""
     attachment: Attachment
     mac: Mac
-    packed: tuple[Packed, ...]
+    packed_addresses: tuple[Packed, ...]
 
     @classmethod
     def of(cls, index: int, attachment: Attachment) -> "VethRecord":
@@ -32,7 +32,7 @@ class VethRecord:
             index,
             attachment,
             Mac(mac_bytes(attachment.mac)),
-            tuple(Packed(item.packed) for item in attachment.addresses),
+            tuple(Packed(address.packed) for address in attachment.addresses),
         )
 
 
@@ -77,8 +77,9 @@ class VethRegistry:
         self.pairs[key] = record
         self._containers.setdefault(key[0], {})[key[1]] = record
         self.macs[record.mac] += 1
-        self._indexes[record.index], self.by_index[record.index] = key, record
-        for address in record.packed:
+        self._indexes[record.index] = key
+        self.by_index[record.index] = record
+        for address in record.packed_addresses:
             self._owners.setdefault(address, []).append(record.mac)
             self.neighbours[address] = record.mac
         self._note_change(record)
@@ -96,7 +97,7 @@ class VethRegistry:
             del self.macs[record.mac]
         self._indexes.pop(record.index, None)
         self.by_index.pop(record.index, None)
-        for address in record.packed:
+        for address in record.packed_addresses:
             owners = self._owners[address]
             owners.remove(record.mac)
             if owners:
@@ -115,10 +116,12 @@ class VethRegistry:
 
     def take_changes(self) -> tuple[set[Mac], set[Packed]]:
         """Return the MACs and addresses that may have been added, moved or removed since the last call."""
-        macs, self._changed_macs = self._changed_macs, set()
-        addresses, self._changed_addresses = self._changed_addresses, set()
+        macs = self._changed_macs
+        self._changed_macs = set()
+        addresses = self._changed_addresses
+        self._changed_addresses = set()
         return macs, addresses
 
     def _note_change(self, record: VethRecord) -> None:
         self._changed_macs.add(record.mac)
-        self._changed_addresses.update(record.packed)
+        self._changed_addresses.update(record.packed_addresses)

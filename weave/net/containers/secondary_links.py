@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from weave.net.containers.veth import link_named
-from weave.net.host.namespace import namespace, run_there_async
+from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink import messages
 from weave.netlink.connection import Netlink
 
@@ -14,12 +14,12 @@ class SecondaryLinks:
     async def exists(self, netns: Path, interface: str) -> bool:
         """Return whether a container has an interface of this name."""
         with namespace(netns) as descriptor:
-            return await run_there_async(descriptor, lambda _: _exists(interface))
+            return await run_in_netns_async(descriptor, lambda _: _exists(interface))
 
     async def delete(self, netns: Path, interface: str) -> None:
         """Delete an interface of a container, if the interface exists."""
         with namespace(netns) as descriptor:
-            await run_there_async(descriptor, lambda _: _delete(interface))
+            await run_in_netns_async(descriptor, lambda _: _delete(interface))
 
 
 def _exists(interface: str) -> bool:

@@ -29,8 +29,11 @@ _U32_MAX = (1 << 32) - 1
 _RTM_NEWQDISC = 36
 _TC_ROOT = 0xFFFFFFFF
 _HANDLE = 1 << 16
-_KIND, _OPTIONS = 1, 2
-_PARAMETERS, _RATE64, _BURST = 1, 4, 6
+_KIND = 1
+_OPTIONS = 2
+_PARAMETERS = 1
+_RATE64 = 4
+_BURST = 6
 _TCMSG = Struct("=B3xiIII")
 _RATE = "BBHhHI"
 _TBF = Struct(f"={_RATE}{_RATE}III")
@@ -49,7 +52,7 @@ class Limit:
 
 def limit(netlink: Netlink, index: int, name: str, bucket: Limit) -> None:
     """Limit the egress bandwidth of an interface; `netlink` is a socket in the interface's namespace."""
-    for error in netlink.attempt([_set_bucket(index, bucket)]):
+    for error in netlink.run_all([_set_bucket(index, bucket)]):
         if error.code not in _UNKNOWN_QDISC:
             raise NetlinkFailure(f"limit the bandwidth of {name}", error.code, error.reason)
         raise EnvironmentFailure(

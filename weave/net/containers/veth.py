@@ -18,13 +18,13 @@ from weave.addresses import EVERYWHERE, IPInterface, mac_bytes
 from weave.errors import EnvironmentFailure, LocalError
 from weave.net import limits, naming
 from weave.net.containers.default_route import replace_default_route
-from weave.net.containers.frames import announcement
-from weave.net.containers.gratuitous import announce
+from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.gratuitous import send_gratuitous
 from weave.net.containers.shaping import Limit, limit
 from weave.net.host import sysctl
-from weave.net.model import Attachment, AttachRequest, InsideState, Route, in_order
-from weave.net.mtu import adjusted
-from weave.net.plan import MULTICAST, Inside, plan_inside
+from weave.net.model import Attachment, AttachRequest, ContainerLinkState, Route, in_order
+from weave.net.mtu import adjusted_mtu
+from weave.net.plan import MULTICAST, MissingConfig, plan_missing_config
 from weave.netlink import messages
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -71,30 +71,30 @@ class VethPair:
         return f"attach {self.request.interface} of container {naming.short_id(self.request.container)}"
 
 
-def attach(veth_pair: VethPair, host: Netlink, later: ExitStack) -> tuple[int, Attachment]:
+def attach(veth_pair: VethPair, host_netlink: Netlink, deferred: ExitStack) -> tuple[int, Attachment]:
     """Create the veth pair, or add missing addresses and routes to an existing pair. Roll back on failure.
 
     Return the index of the host end, and the attachment. The slow steps, gratuitous ARP and cleanup, run when the
-    caller closes `later`.
+    caller closes `deferred`.
     """
     with Netlink() as inside:
-        present = _present(veth_pair, host, inside)
+        present = _existing_container_end(veth_pair, host_netlink, inside)
         if present is not None:
             current = _addresses(inside, present.index), _routes(inside, present.index)
-            return _complete(veth_pair, inside, present, later, *current)
-        _create(veth_pair, host)
+            return _add_missing(veth_pair, inside, present, deferred, *current)
+        _create(veth_pair, host_netlink)
         try:
-            return _complete(veth_pair, inside, _container_end(veth_pair, inside), later)
+            return _add_missing(veth_pair, inside, _container_end(veth_pair, inside), deferred)
         except BaseException:
-            remove(veth_pair.host_interface, host)
+            remove(veth_pair.host_interface, host_netlink)
             raise
 
 
-def prepare(veth_pair: VethPair, host: Netlink) -> tuple[int, Attachment]:
+def prepare(veth_pair: VethPair, host_netlink: Netlink) -> tuple[int, Attachment]:
     """Create a veth pair with both ends on the host. The container runtime then moves one end into the container."""
-    remove(veth_pair.host_interface, host)
-    _create(veth_pair, host)
-    host_end = link_named(host, veth_pair.host_interface)
+    remove(veth_pair.host_interface, host_netlink)
+    _create(veth_pair, host_netlink)
+    host_end = link_named(host_netlink, veth_pair.host_interface)
     if host_end is None:
         raise EnvironmentFailure(f"cannot {veth_pair}: another program removed the interface; try again")
     request = veth_pair.request
@@ -108,13 +108,13 @@ def prepare(veth_pair: VethPair, host: Netlink) -> tuple[int, Attachment]:
     )
 
 
-def remove(host_interface: str, host: Netlink) -> bool:
+def remove(host_interface: str, host_netlink: Netlink) -> bool:
     """Remove a veth pair by the name of its host end; return whether it existed."""
-    link = link_named(host, host_interface)
+    link = link_named(host_netlink, host_interface)
     if link is None:
         return False
     try:
-        host.run([messages.delete_link(link.index)], f"remove {host_interface}")
+        host_netlink.run([messages.delete_link(link.index)], f"remove {host_interface}")
     except NetlinkFailure as exc:
         if exc.code not in NOT_FOUND:
             raise
@@ -127,20 +127,20 @@ def remove_addresses(interface: str, addresses: Sequence[IPInterface]) -> None:
         link = link_named(inside, interface)
         if link is None:
             return
-        for error in inside.attempt([messages.delete_address(link.index, item) for item in addresses]):
+        for error in inside.run_all([messages.delete_address(link.index, address) for address in addresses]):
             if error.code not in NOT_FOUND:
                 subject = f"remove {addresses[error.index]} from {interface}"
                 raise NetlinkFailure(subject, error.code, error.reason)
 
 
-def inspect(host_interface: str, interface: str, bridge: int, host: Netlink) -> InsideState | None:
+def inspect(host_interface: str, interface: str, bridge: int, host_netlink: Netlink) -> ContainerLinkState | None:
     """Read the state of a container's interface in the thread's namespace; return None if it does not exist."""
-    host_end = link_named(host, host_interface)
+    host_end = link_named(host_netlink, host_interface)
     with Netlink() as inside:
         link = link_named(inside, interface)
         if host_end is None or link is None or link.peer != host_end.index or host_end.peer != link.index:
             return None
-        return InsideState(
+        return ContainerLinkState(
             link.mac,
             link.mtu,
             link.is_up,
@@ -152,23 +152,23 @@ def inspect(host_interface: str, interface: str, bridge: int, host: Netlink) -> 
         )
 
 
-def resize(host_interface: str, interface: str, before: int, after: int, host: Netlink) -> int | None:
+def resize(host_interface: str, interface: str, old_mtu: int, new_mtu: int, host_netlink: Netlink) -> int | None:
     """Adjust a container's interface to a new overlay MTU; return its MTU, or None if it no longer exists.
 
     The thread is in the container's namespace. The interface is found as the other end of the veth pair, because the
     container may have renamed it.
     """
-    host_end = link_named(host, host_interface)
+    host_end = link_named(host_netlink, host_interface)
     with Netlink() as inside:
-        link = None if host_end is None else _found(inside, messages.get_link_at(host_end.peer), interface)
+        link = None if host_end is None else _query_link(inside, messages.get_link_by_index(host_end.peer), interface)
         if host_end is None or link is None or link.peer != host_end.index:
             return None
-        mtu = adjusted(link.mtu, before, after)
+        mtu = adjusted_mtu(link.mtu, old_mtu, new_mtu)
         if mtu is None:
             return link.mtu
-        no_link_local = [messages.set_no_link_local(host_end.index)] if _can_ipv6(mtu) else []
+        no_link_local = [messages.set_no_link_local(host_end.index)] if _supports_ipv6(mtu) else []
         ends = [
-            (host, [messages.set_mtu(host_end.index, mtu), *no_link_local]),
+            (host_netlink, [messages.set_mtu(host_end.index, mtu), *no_link_local]),
             (inside, [messages.set_mtu(link.index, mtu)]),
         ]
         for connection, batch in ends if mtu > link.mtu else reversed(ends):
@@ -179,47 +179,51 @@ def resize(host_interface: str, interface: str, before: int, after: int, host: N
         return mtu
 
 
-def shape(host_interface: str, interface: str, to_container: Limit, from_container: Limit, host: Netlink) -> None:
+def shape(
+    host_interface: str, interface: str, to_container: Limit, from_container: Limit, host_netlink: Netlink
+) -> None:
     """Limit the bandwidth of a container; the calling thread must be in the container's namespace."""
-    host_end = link_named(host, host_interface)
+    host_end = link_named(host_netlink, host_interface)
     with Netlink() as inside:
         link = link_named(inside, interface)
         if host_end is None or link is None:
             raise EnvironmentFailure(f"cannot limit the bandwidth of {interface}: the interface no longer exists")
         if to_container.rate:
-            limit(host, host_end.index, host_end.name, to_container)
+            limit(host_netlink, host_end.index, host_end.name, to_container)
         if from_container.rate:
             limit(inside, link.index, link.name, from_container)
 
 
-def _present(veth_pair: VethPair, host: Netlink, inside: Netlink) -> NetworkDevice | None:
+def _existing_container_end(
+    veth_pair: VethPair, host_netlink: Netlink, container_netlink: Netlink
+) -> NetworkDevice | None:
     """Return the container-side veth if the pair exists. First delete any stale pair with the same host-side name."""
-    host_end = link_named(host, veth_pair.host_interface)
+    host_end = link_named(host_netlink, veth_pair.host_interface)
     if host_end is None:
         return None
     request = veth_pair.request
     if naming.owner_of(host_end.name, host_end.alias) not in (None, (request.container, request.interface)):
         raise EnvironmentFailure(f"cannot {veth_pair}: {host_end.name} belongs to {host_end.alias}; detach it first")
-    link = link_named(inside, request.interface)
+    link = link_named(container_netlink, request.interface)
     if link is not None and link.peer == host_end.index and host_end.peer == link.index:
         if not _is_configured(veth_pair, host_end):
-            host.run(
+            host_netlink.run(
                 [messages.set_master(host_end.index, veth_pair.bridge), _host_end_message(veth_pair, host_end.index)],
                 str(veth_pair),
             )
         return link
-    remove(host_end.name, host)
+    remove(host_end.name, host_netlink)
     return None
 
 
-def _container_end(veth_pair: VethPair, inside: Netlink) -> NetworkDevice:
-    link = link_named(inside, veth_pair.request.interface)
+def _container_end(veth_pair: VethPair, container_netlink: Netlink) -> NetworkDevice:
+    link = link_named(container_netlink, veth_pair.request.interface)
     if link is None:
         raise EnvironmentFailure(f"cannot {veth_pair}: the interface was removed; the container may be stopping")
     return link
 
 
-def _create(veth_pair: VethPair, host: Netlink) -> None:
+def _create(veth_pair: VethPair, host_netlink: Netlink) -> None:
     """Create the veth pair and add its host end to the bridge, in one batch. Roll back on failure."""
     request = veth_pair.request
     create = messages.create_veth(
@@ -231,12 +235,12 @@ def _create(veth_pair: VethPair, host: Netlink) -> None:
         peer_mac=veth_pair.mac,
         namespace=veth_pair.namespace,
     )
-    errors = host.attempt([create, _host_end_message(veth_pair, 0)])
+    errors = host_netlink.run_all([create, _host_end_message(veth_pair, 0)])
     if not errors:
         return
     first = errors[0]
     if first.index:
-        remove(veth_pair.host_interface, host)
+        remove(veth_pair.host_interface, host_netlink)
     elif first.code == errno.EEXIST:
         raise LocalError(f"cannot {veth_pair}: the container has another interface of that name; choose another name")
     raise NetlinkFailure(str(veth_pair), first.code, first.reason)
@@ -275,18 +279,18 @@ def set_up_host_end(
     mtu: int, index: int, port: Mapping[int, bytes], name: str = "", *, alias: str | None = None
 ) -> Message:
     """Return the netlink message that makes a host-side veth (by index or name) a bridge port and brings it up."""
-    return messages.set_port(index, port, name=name, alias=alias, link_local=not _can_ipv6(mtu), up=True)
+    return messages.set_port(index, port, name=name, alias=alias, link_local=not _supports_ipv6(mtu), up=True)
 
 
-def _can_ipv6(mtu: int) -> bool:
+def _supports_ipv6(mtu: int) -> bool:
     return mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
 
 
-def _complete(
+def _add_missing(
     veth_pair: VethPair,
-    inside: Netlink,
+    container_netlink: Netlink,
     link: NetworkDevice,
-    later: ExitStack,
+    deferred: ExitStack,
     addresses: Sequence[IPInterface] = (),
     routes: Sequence[Route] = (),
 ) -> tuple[int, Attachment]:
@@ -295,11 +299,11 @@ def _complete(
     `addresses` and `routes` are the current state of the interface. The returned attachment lists only the requested
     addresses, because the container may have added others itself.
     """
-    missing = plan_inside(veth_pair.request, addresses, routes)
+    missing = plan_missing_config(veth_pair.request, addresses, routes)
     _write_settings(veth_pair, [*addresses, *missing.addresses])
-    left_out = _configure(veth_pair, inside, link, missing)
+    left_out = _configure(veth_pair, container_netlink, link, missing)
     mac = mac_bytes(link.mac)
-    announce(link.name, [announcement(mac, item.packed) for item in missing.addresses], later)
+    send_gratuitous(link.name, [gratuitous_frame(mac, address.packed) for address in missing.addresses], deferred)
     return link.peer, Attachment(
         container=veth_pair.request.container,
         interface=veth_pair.request.interface,
@@ -313,14 +317,16 @@ def _complete(
 
 def _write_settings(veth_pair: VethPair, addresses: Sequence[IPInterface]) -> None:
     try:
-        sysctl.prepare_container(veth_pair.request.interface, ipv6=any(item.version == 6 for item in addresses))
+        sysctl.prepare_container(veth_pair.request.interface, ipv6=any(address.version == 6 for address in addresses))
     except OSError as exc:
         raise EnvironmentFailure(
             f"cannot {veth_pair}: cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
         ) from exc
 
 
-def _configure(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, missing: Inside) -> tuple[Route, ...]:
+def _configure(
+    veth_pair: VethPair, container_netlink: Netlink, link: NetworkDevice, missing: MissingConfig
+) -> tuple[Route, ...]:
     """Bring up the interface and add its missing addresses and routes; return the optional routes that were skipped.
 
     On failure, the new addresses are removed. The multicast route and the other optional routes are skipped if another
@@ -333,21 +339,21 @@ def _configure(veth_pair: VethPair, inside: Netlink, link: NetworkDevice, missin
         (f"bring up {link.name}", messages.set_up_container(link.index)),
     ]
     steps += [("set the neighbour timers", _neighbour_times(link.index, version)) for version in _families(link.mtu)]
-    steps += [(f"add address {item}", messages.add_address(link.index, item)) for item in missing.addresses]
+    steps += [(f"add address {address}", messages.add_address(link.index, address)) for address in missing.addresses]
     steps += [
         (_route_step(route), messages.add_route(link.index, route.destination, route.gateway, dict(route.options)))
         for route in missing.routes
     ]
-    for error in inside.attempt([message for _, message in steps]):
+    for error in container_netlink.run_all([message for _, message in steps]):
         step, message = steps[error.index]
         gateway = veth_pair.request.gateway
         if error.code == errno.EEXIST and gateway and step == _route_step(Route(EVERYWHERE[gateway.version])):
-            replace_default_route(inside, message, gateway.version, str(veth_pair))
+            replace_default_route(container_netlink, message, gateway.version, str(veth_pair))
             continue
         if error.code == errno.EEXIST and step in optional:
             left_out.append(optional[step])
             continue
-        inside.attempt([messages.delete_address(link.index, item) for item in missing.addresses])
+        container_netlink.run_all([messages.delete_address(link.index, address) for address in missing.addresses])
         raise NetlinkFailure(f"{veth_pair}: {step}", error.code, error.reason)
     return tuple(left_out)
 
@@ -364,7 +370,7 @@ def _neighbour_times(index: int, version: int) -> Message:
 
 def _families(mtu: int = limits.MIN_MTU_V6) -> tuple[int, ...]:
     """Return the IP versions that this kernel supports on an interface with that MTU."""
-    return (4, 6) if _can_ipv6(mtu) else (4,)
+    return (4, 6) if _supports_ipv6(mtu) else (4,)
 
 
 def _route_step(route: Route) -> str:
@@ -373,10 +379,10 @@ def _route_step(route: Route) -> str:
 
 def link_named(connection: Netlink, name: str) -> NetworkDevice | None:
     """Return the device with this name, or None."""
-    return _found(connection, messages.get_link(name), name)
+    return _query_link(connection, messages.get_link(name), name)
 
 
-def _found(connection: Netlink, request: Message, subject: str) -> NetworkDevice | None:
+def _query_link(connection: Netlink, request: Message, subject: str) -> NetworkDevice | None:
     try:
         return read_link(connection.query(request, f"look up {subject}"))
     except NetlinkFailure as exc:
@@ -387,19 +393,19 @@ def _found(connection: Netlink, request: Message, subject: str) -> NetworkDevice
 
 def _addresses(connection: Netlink, index: int) -> list[IPInterface]:
     """Return the addresses of a device, without link-local ones."""
-    found = map(read_address, connection.dump(messages.dump_addresses(index), "list addresses"))
-    return [item.interface for item in found if item is not None and not item.interface.ip.is_link_local]
+    assigned = map(read_address, connection.dump(messages.dump_addresses(index), "list addresses"))
+    return [address.interface for address in assigned if address is not None and not address.interface.ip.is_link_local]
 
 
 def _routes(connection: Netlink, index: int) -> list[Route]:
     """Return the routes through a device."""
-    found = [
+    routes = [
         read_route(body)
         for version in _families()
         for body in connection.dump(messages.dump_routes(version), "list routes")
     ]
     return [
-        Route(item.destination, item.gateway)
-        for item in found
-        if item is not None and item.device == index and item.table == RT_TABLE_MAIN
+        Route(route.destination, route.gateway)
+        for route in routes
+        if route is not None and route.device == index and route.table == RT_TABLE_MAIN
     ]

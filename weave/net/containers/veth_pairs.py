@@ -23,8 +23,25 @@ from weave.net.firewall.port_guard import GuardedPort
 from weave.net.firewall.port_guard_table import PortGuard
 from weave.net.host import inspection
 from weave.net.host.inspection import HostEnd
-from weave.net.host.namespace import OWN, identity, namespace, open_namespace, run_in_netns, run_there_async, visit
-from weave.net.model import Attachment, AttachRequest, DatapathConfig, Grant, InsideState, Mac, Packed, in_order
+from weave.net.host.namespace import (
+    OWN,
+    identity,
+    namespace,
+    open_namespace,
+    run_in_netns,
+    run_in_netns_async,
+    run_inline_in_netns,
+)
+from weave.net.model import (
+    AssignedAddresses,
+    Attachment,
+    AttachRequest,
+    ContainerLinkState,
+    DatapathConfig,
+    Mac,
+    Packed,
+    in_order,
+)
 from weave.net.repairs import Repairs
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -44,9 +61,9 @@ class VethPairs:
         config: DatapathConfig,
         mtu: int,
         netlink: Netlink,
-        where: int | None,
+        namespace: int | None,
         guard: PortGuard,
-        grants: Mapping[Key, Grant],
+        grants: Mapping[Key, AssignedAddresses],
         repairs: Repairs,
     ) -> None:
         self.created = 0
@@ -56,17 +73,17 @@ class VethPairs:
         self._config = config
         self._mtu = mtu
         self._netlink = netlink
-        self._namespace = where
-        self._identity = identity(where)
+        self._namespace = namespace
+        self._identity = identity(namespace)
         self.registry = VethRegistry(Mac(mac_bytes(naming.bridge_mac(config.peer))))
         """The veth pairs that the last `scan` found, and the pairs attached since."""
         self._grants = dict(grants)
         """The assignments of the previous router process for veth pairs that `scan` has not found yet."""
         self._jobs = trio.Semaphore(limits.KERNEL_JOBS)
         self._sockets = ExitStack()
-        self._idle: list[Netlink] = []
-        self._home = open_namespace(OWN)
-        self._sockets.callback(os.close, self._home)
+        self._idle_sockets: list[Netlink] = []
+        self._host_namespace = open_namespace(OWN)
+        self._sockets.callback(os.close, self._host_namespace)
 
     def close(self) -> None:
         """Close weave's sockets and descriptors; the veth pairs stay."""
@@ -86,20 +103,22 @@ class VethPairs:
             if cached is not None and cached.index == end.link.index:
                 known[key] = cached
                 continue
-            found = inspection.read_attachment(self._netlink, end)
-            if found is not None:
-                known[key] = VethRecord.of(end.link.index, self._as_granted(found, adopting=adopting))
+            attachment = inspection.read_attachment(self._netlink, end)
+            if attachment is not None:
+                known[key] = VethRecord.of(end.link.index, self._with_assigned_addresses(attachment, adopting=adopting))
         self.registry.replace(known)
         return [known[key].attachment for key in sorted(known)]
 
-    def _as_granted(self, found: Attachment, *, adopting: bool) -> Attachment:
-        unknown = Grant(found.mac, found.addresses if adopting else ())
-        grant = self._grants.pop((found.container, found.interface), unknown)
-        return replace(found, mac=grant.mac, addresses=grant.addresses)
+    def _with_assigned_addresses(self, attachment: Attachment, *, adopting: bool) -> Attachment:
+        unknown = AssignedAddresses(attachment.mac, attachment.addresses if adopting else ())
+        grant = self._grants.pop((attachment.container, attachment.interface), unknown)
+        return replace(attachment, mac=grant.mac, addresses=grant.addresses)
 
     def reconcile(self, bridge: int) -> int:
         """Repair host-side veths that are detached from the bridge, down or isolated; return the number of repairs."""
-        broken = [(end, fault) for end in inspection.host_ends(self._netlink) if (fault := _fault(end.link, bridge))]
+        broken = [
+            (end, fault) for end in inspection.host_ends(self._netlink) if (fault := _port_fault(end.link, bridge))
+        ]
         for end, fault in broken:
             batch = [messages.set_up(end.link.index), messages.set_port(end.link.index, {IFLA_BRPORT_ISOLATED: b"\0"})]
             if end.link.master != bridge:
@@ -113,7 +132,7 @@ class VethPairs:
                 "repaired the settings of a container's bridge port",
                 extra=fields(container=end.container, interface=end.interface, device=end.link.name),
             )
-            self._repairs.note(
+            self._repairs.record(
                 "forwarding",
                 f"the bridge port {end.link.name} of {naming.short_id(end.container)} {fault}; the router reset it",
                 trio.current_time(),
@@ -123,12 +142,16 @@ class VethPairs:
     def is_broken(self, index: int, bridge: int) -> bool:
         """Return whether a device is a container's bridge port that needs repair."""
         try:
-            link = inspection.link_at(self._netlink, index)
+            link = inspection.link_by_index(self._netlink, index)
         except NetlinkFailure:
             return False
-        return link.kind == "veth" and naming.owner_of(link.name, link.alias) is not None and bool(_fault(link, bridge))
+        return (
+            link.kind == "veth"
+            and naming.owner_of(link.name, link.alias) is not None
+            and bool(_port_fault(link, bridge))
+        )
 
-    def known(self) -> list[Attachment]:
+    def registered_attachments(self) -> list[Attachment]:
         """Return the attachments from the registry, without reading the kernel's state."""
         return [known.attachment for known in self.registry.pairs.values()]
 
@@ -136,7 +159,7 @@ class VethPairs:
         """Connect a container to the bridge, or add the container's missing IPs and routes. Roll back on failure."""
         mac, mtu = self.plan_interface(request)
         before = self.registry.pairs.get((request.container, request.interface))
-        host_netns = Path(f"/proc/self/fd/{self._home if self._namespace is None else self._namespace}")
+        host_netns = Path(f"/proc/self/fd/{self._host_namespace if self._namespace is None else self._namespace}")
         with namespace(request.netns if request.waits_as is None else host_netns) as descriptor:
             if request.waits_as is None and identity(descriptor) == self._identity:
                 raise LocalError(
@@ -145,22 +168,22 @@ class VethPairs:
                 )
             host_mac = self.host_end(request.container, request.interface)[1]
             veth_pair = VethPair(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
-            addresses = frozenset(Packed(item.packed) for item in request.addresses)
-            with self._guard.admitting(GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)):
+            addresses = frozenset(Packed(address.packed) for address in request.addresses)
+            with self._guard.allowing(GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)):
                 async with self._socket() as socket:
                     if request.waits_as is None:
                         job = partial(veth.attach, veth_pair, socket)
                         index, attachment = await self._run_job(descriptor, job)
                     else:
                         index, attachment = veth.prepare(veth_pair, socket)
-        joined = _joined(index, attachment, before)
+        joined = _merged_record(index, attachment, before)
         self.registry.put((request.container, request.interface), joined)
         self._grants.pop((request.container, request.interface), None)
         self.created += 1
-        self.admit_together([joined.attachment])
+        self.allow_shared_sources([joined.attachment])
         return joined.attachment
 
-    def admit_together(self, attachments: Sequence[Attachment]) -> None:
+    def allow_shared_sources(self, attachments: Sequence[Attachment]) -> None:
         """Let the anti-spoofing rules accept a container's IPs on any of its interfaces in the same subnet.
 
         This is needed because the container's routing table sends all packets for the subnet through the first
@@ -169,11 +192,11 @@ class VethPairs:
         for attachment in attachments:
             for sibling in self._in_same_subnet(attachment):
                 for port, others in ((attachment, sibling), (sibling, attachment)):
-                    self._guard.admit(
+                    self._guard.allow(
                         GuardedPort(
                             port.host_interface,
                             Mac(mac_bytes(port.mac)),
-                            frozenset(Packed(item.packed) for item in others.addresses),
+                            frozenset(Packed(address.packed) for address in others.addresses),
                         )
                     )
 
@@ -195,7 +218,7 @@ class VethPairs:
         name = naming.host_interface(container, interface)
         async with self._socket() as socket:
             with self.registry.removing((container, interface)):
-                existed = await run_there_async(None, lambda _: veth.remove(name, socket))
+                existed = await run_in_netns_async(None, lambda _: veth.remove(name, socket))
         # Update the registry only now: until here `scan` would find the veth pair again, and its removal may fail.
         known = self.registry.pairs.get((container, interface))
         for other in [] if known is None else self._in_same_subnet(known.attachment):
@@ -206,31 +229,31 @@ class VethPairs:
         self.removed += existed
         return existed
 
-    async def rename(self, container: str, interface: str, other: str) -> None:
-        """Reassign a veth pair to the container id `other`, and rename the host-side veth to match.
+    async def rename(self, container: str, interface: str, new_container: str) -> None:
+        """Reassign a veth pair to the container id `new_container`, and rename the host-side veth to match.
 
         The veth is briefly down, because the kernel requires that for a rename.
         """
-        name = naming.host_interface(other, interface)
+        name = naming.host_interface(new_container, interface)
         known = self.registry.pairs.get((container, interface))
         if known is None:
             raise EnvironmentFailure(
                 f"cannot rename {interface} of container {naming.short_id(container)}: the interface no longer exists"
             )
-        self._guard.admit(GuardedPort(name, known.mac, frozenset(known.packed)))
+        self._guard.allow(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
         async with self._socket() as socket:
             socket.run(
                 [
                     messages.set_down(known.index),
                     messages.rename(known.index, name),
-                    messages.set_port(known.index, {}, alias=naming.alias(other, interface)),
+                    messages.set_port(known.index, {}, alias=naming.alias(new_container, interface)),
                     messages.set_up(known.index),
                 ],
                 f"rename {interface} of container {container}",
             )
-        attachment = replace(known.attachment, container=other, host_interface=name)
+        attachment = replace(known.attachment, container=new_container, host_interface=name)
         self.registry.drop((container, interface))
-        self.registry.put((other, interface), replace(known, attachment=attachment))
+        self.registry.put((new_container, interface), replace(known, attachment=attachment))
         self._guard.revoke(naming.host_interface(container, interface))
 
     async def remove_addresses(
@@ -240,11 +263,11 @@ class VethPairs:
         where = netns if netns is not None else self._find_namespace(container, interface)
         if where is not None:
             with namespace(where) as descriptor:
-                await run_there_async(descriptor, lambda _: veth.remove_addresses(interface, addresses))
+                await run_in_netns_async(descriptor, lambda _: veth.remove_addresses(interface, addresses))
         self._guard.revoke(naming.host_interface(container, interface), addresses)
         known = self.registry.pairs.get((container, interface))
         if known is not None:
-            kept = tuple(item for item in known.attachment.addresses if item not in addresses)
+            kept = tuple(address for address in known.attachment.addresses if address not in addresses)
             self.registry.put(
                 (container, interface), VethRecord.of(known.index, replace(known.attachment, addresses=kept))
             )
@@ -258,7 +281,8 @@ class VethPairs:
 
         If an interface cannot be changed, it keeps its MTU and a warning is logged.
         """
-        before, self._mtu = self._mtu, mtu
+        before = self._mtu
+        self._mtu = mtu
         paths = dict(inspection.namespaces(self._netlink))
         for end in inspection.host_ends(self._netlink):
             where = paths.get(end.link.peer_namespace)
@@ -272,49 +296,52 @@ class VethPairs:
                     extra=fields(container=end.container, interface=end.interface, mtu=mtu, reason=exc),
                 )
 
-    async def _resize(self, end: HostEnd, where: Path, before: int) -> None:
-        with namespace(where) as descriptor:
+    async def _resize(self, host_end: HostEnd, netns: Path, old_mtu: int) -> None:
+        with namespace(netns) as descriptor:
             async with self._socket() as socket:
-                mtu = await run_there_async(
-                    descriptor, lambda _: veth.resize(end.link.name, end.interface, before, self._mtu, socket)
+                mtu = await run_in_netns_async(
+                    descriptor,
+                    lambda _: veth.resize(host_end.link.name, host_end.interface, old_mtu, self._mtu, socket),
                 )
-        known = self.registry.pairs.get((end.container, end.interface))
+        known = self.registry.pairs.get((host_end.container, host_end.interface))
         if known is not None and mtu is not None:
             self.registry.put(
-                (end.container, end.interface), replace(known, attachment=replace(known.attachment, mtu=mtu))
+                (host_end.container, host_end.interface), replace(known, attachment=replace(known.attachment, mtu=mtu))
             )
 
-    async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> InsideState | None:
+    async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> ContainerLinkState | None:
         """Read the state of a container's interface from the kernel; return None if the interface does not exist."""
         name = naming.host_interface(container, interface)
         with namespace(netns) as descriptor:
             async with self._socket() as socket:
-                return await run_there_async(descriptor, lambda _: veth.inspect(name, interface, bridge, socket))
+                return await run_in_netns_async(descriptor, lambda _: veth.inspect(name, interface, bridge, socket))
 
     async def shape(self, container: str, interface: str, netns: Path, limits: tuple[Limit, Limit]) -> None:
         """Limit the bandwidth to and from a container."""
         name = naming.host_interface(container, interface)
         with namespace(netns) as descriptor:
             async with self._socket() as socket:
-                await run_there_async(descriptor, lambda _: veth.shape(name, interface, *limits, socket))
+                await run_in_netns_async(descriptor, lambda _: veth.shape(name, interface, *limits, socket))
 
     async def _run_job(self, descriptor: int, job: Callable[[ExitStack], T]) -> T:
         """Run a short job in a network namespace. Use a thread if the job could block on the kernel's rtnl lock."""
         if self._jobs.value == limits.KERNEL_JOBS - 1:
-            return visit(descriptor, self._home, job)
-        return await run_there_async(descriptor, job)
+            return run_inline_in_netns(descriptor, self._host_namespace, job)
+        return await run_in_netns_async(descriptor, job)
 
     @asynccontextmanager
     async def _socket(self) -> AsyncIterator[Netlink]:
         """Provide a netlink socket for the host's namespace, from a pool of open sockets."""
         async with self._jobs:
             socket = (
-                self._idle.pop() if self._idle else self._sockets.enter_context(run_in_netns(self._namespace, Netlink))
+                self._idle_sockets.pop()
+                if self._idle_sockets
+                else self._sockets.enter_context(run_in_netns(self._namespace, Netlink))
             )
             try:
                 yield socket
             finally:
-                self._idle.append(socket)
+                self._idle_sockets.append(socket)
 
     def _find_namespace(self, container: str, interface: str) -> Path | None:
         for end in inspection.host_ends(self._netlink):
@@ -336,7 +363,7 @@ class VethPairs:
         naming.check_container(request.container)
         naming.check_interface(request.interface)
         mtu = request.mtu or self._mtu
-        minimum = limits.MIN_MTU_V6 if any(item.version == 6 for item in request.addresses) else limits.MIN_MTU
+        minimum = limits.MIN_MTU_V6 if any(address.version == 6 for address in request.addresses) else limits.MIN_MTU
         if not minimum <= mtu <= self._mtu:
             raise LocalError(
                 f"an MTU of {mtu} is out of range; choose one between {minimum} and {self._mtu}, the "
@@ -351,7 +378,7 @@ class VethPairs:
         return naming.check_mac(mac), mtu
 
 
-def _fault(port: NetworkDevice, bridge: int) -> str:
+def _port_fault(port: NetworkDevice, bridge: int) -> str:
     """Describe the fault that stops a container's bridge port from forwarding; empty if there is no fault."""
     if port.master != bridge:
         return "was not on the bridge"
@@ -360,8 +387,8 @@ def _fault(port: NetworkDevice, bridge: int) -> str:
     return "was isolated" if port.port.get(IFLA_BRPORT_ISOLATED) == b"\1" else ""
 
 
-def _joined(index: int, attachment: Attachment, before: VethRecord | None) -> VethRecord:
-    """Return a veth pair's new registry record. If the old record (`before`) has the same ifindex, keep its IPs."""
-    if before is not None and before.index == index:
-        attachment = replace(attachment, addresses=in_order([*before.attachment.addresses, *attachment.addresses]))
+def _merged_record(index: int, attachment: Attachment, old_record: VethRecord | None) -> VethRecord:
+    """Return a veth pair's new registry record. If the old record (`old_record`) has the same ifindex, keep its IPs."""
+    if old_record is not None and old_record.index == index:
+        attachment = replace(attachment, addresses=in_order([*old_record.attachment.addresses, *attachment.addresses]))
     return VethRecord.of(index, attachment)

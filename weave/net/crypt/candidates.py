@@ -28,7 +28,7 @@ class KernelTunnel(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class KernelAbility:
+class KernelCapabilities:
     """The kernel's support for each tunnel type. A field is empty if supported, and otherwise gives the reason."""
 
     wireguard: str
@@ -51,7 +51,7 @@ class KernelAbility:
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class TunnelSupport:
     """The encrypted tunnel types that a host advertises to its peers."""
 
     wireguard_key: bytes = b""
@@ -62,18 +62,20 @@ class Claim:
     probe_port: int = 0
 
 
-def claim_of(ability: KernelAbility, wireguard_key: bytes, wireguard_port: int, probe_port: int) -> Claim:
+def tunnel_support_of(
+    capabilities: KernelCapabilities, wireguard_key: bytes, wireguard_port: int, probe_port: int
+) -> TunnelSupport:
     """Return the encrypted tunnel types that this host advertises to its peers."""
-    families = {4: ability.esp4, 6: ability.esp6}
-    return Claim(
-        b"" if ability.wireguard else wireguard_key,
+    families = {4: capabilities.esp4, 6: capabilities.esp6}
+    return TunnelSupport(
+        b"" if capabilities.wireguard else wireguard_key,
         wireguard_port,
         frozenset(version for version, why_not in families.items() if not why_not),
         probe_port,
     )
 
 
-def features_of(claim: Claim) -> Mapping[str, Plain]:
+def features_of(claim: TunnelSupport) -> Mapping[str, Plain]:
     """Return this host's tunnel capabilities for gossip; empty if there are none to announce."""
     features: dict[str, Plain] = {}
     if claim.wireguard_key:
@@ -83,17 +85,18 @@ def features_of(claim: Claim) -> Mapping[str, Plain]:
     return features | {"pp": claim.probe_port} if features else {}
 
 
-def read_features(features: Mapping[str, object]) -> Claim:
+def read_features(features: Mapping[str, object]) -> TunnelSupport:
     """Decode the tunnel capabilities that a peer gossiped; raise `WireError` if they are invalid."""
     if "pp" not in features:
-        return Claim()
+        return TunnelSupport()
     key = expect_bytes(features.get("wg", b""), "a WireGuard key", most=KEY_BYTES)
     if len(key) not in (0, KEY_BYTES):
         raise WireError(f"invalid WireGuard key: {len(key)} bytes, expected {KEY_BYTES}")
     families = [
-        expect_int(item, "a family", 4, 6) for item in expect_list(features.get("esp", []), "families of ESP", most=2)
+        expect_int(family, "a family", 4, 6)
+        for family in expect_list(features.get("esp", []), "families of ESP", most=2)
     ]
-    return Claim(
+    return TunnelSupport(
         key,
         expect_int(features.get("wgp", 1), "a port", 1, MAX_PORT),
         frozenset(families),
@@ -101,27 +104,31 @@ def read_features(features: Mapping[str, object]) -> Claim:
     )
 
 
-def candidates(local: Claim, remote: Claim, version: int, *, translated: bool) -> tuple[KernelTunnel, ...]:
+def common_tunnels(
+    local: TunnelSupport, remote: TunnelSupport, version: int, *, is_behind_nat: bool
+) -> tuple[KernelTunnel, ...]:
     """Return the tunnel types (WireGuard, IPsec) that both hosts support for this underlay IP version, best first.
 
-    `translated` means that there is NAT between the two hosts, which rules out IPsec.
+    `is_behind_nat` means that there is NAT between the two hosts, which rules out IPsec.
     """
-    found = []
+    tunnels = []
     if local.wireguard_key and remote.wireguard_key:
-        found.append(KernelTunnel.WIREGUARD)
-    if version in local.esp & remote.esp and not translated:
-        found.append(KernelTunnel.IPSEC)
-    return tuple(found)
+        tunnels.append(KernelTunnel.WIREGUARD)
+    if version in local.esp & remote.esp and not is_behind_nat:
+        tunnels.append(KernelTunnel.IPSEC)
+    return tuple(tunnels)
 
 
-def why_not(tunnel: KernelTunnel, local: Claim, remote: Claim, version: int, ability: KernelAbility) -> str:
+def unsupported_reason(
+    tunnel: KernelTunnel, local: TunnelSupport, remote: TunnelSupport, version: int, capabilities: KernelCapabilities
+) -> str:
     """Return the reason why a tunnel type cannot be used between two hosts."""
     if tunnel is KernelTunnel.WIREGUARD:
         if not local.wireguard_key:
-            return ability.wireguard
+            return capabilities.wireguard
         return "" if remote.wireguard_key else "the peer has no WireGuard (run `weave status links` there to see why)"
     if version not in local.esp:
-        return ability.esp4 if version == 4 else ability.esp6
+        return capabilities.esp4 if version == 4 else capabilities.esp6
     if version not in remote.esp:
         return "the peer has no ESP (run `weave status links` there to see why)"
     return "there is NAT between the two hosts, which ESP does not support"

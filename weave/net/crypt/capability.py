@@ -11,7 +11,7 @@ from contextlib import closing
 
 from weave.addresses import ip_address
 from weave.errors import EnvironmentFailure
-from weave.net.crypt.candidates import KernelAbility
+from weave.net.crypt.candidates import KernelCapabilities
 from weave.net.crypt.keys import ESP_KEY_BYTES
 from weave.net.host import sysctl
 from weave.net.host.namespace import new_namespace, run_in_netns
@@ -29,19 +29,19 @@ _TRIAL_SPI = 0x100
 _TRIAL_ENDS = {4: ("192.0.2.1", "192.0.2.2"), 6: ("2001:db8::1", "2001:db8::2")}
 
 
-def probe_kernel() -> KernelAbility:
+def probe_kernel() -> KernelCapabilities:
     """Test whether this kernel supports WireGuard, ESP over IPv4 and ESP over IPv6."""
     try:
         scratch = new_namespace()
     except (EnvironmentFailure, OSError) as exc:
-        return KernelAbility(*[f"cannot test this kernel: {exc}"] * 3)
+        return KernelCapabilities(*[f"cannot test this kernel: {exc}"] * 3)
     try:
         return run_in_netns(
             scratch,
-            lambda: KernelAbility(
-                _outcome("WireGuard", "wireguard", _try_wireguard),
-                _outcome("ESP with AES-GCM", "esp4", lambda: _try_esp(4)),
-                _outcome("ESP with AES-GCM over IPv6", "esp6", lambda: _try_esp(6)),
+            lambda: KernelCapabilities(
+                _failure_reason("WireGuard", "wireguard", _try_wireguard),
+                _failure_reason("ESP with AES-GCM", "esp4", lambda: _try_esp(4)),
+                _failure_reason("ESP with AES-GCM over IPv6", "esp6", lambda: _try_esp(6)),
             ),
         )
     finally:
@@ -67,13 +67,13 @@ def _try_esp(version: int) -> None:
         )
 
 
-def _outcome(what: str, module: str, attempt: Callable[[], None]) -> str:
+def _failure_reason(subject: str, module: str, attempt: Callable[[], None]) -> str:
     try:
         attempt()
     except NetlinkFailure as exc:
         if exc.code in _ABSENT:
             return (
-                f"the kernel {os.uname().release} of this host has no {what}: it is not built in, and the module "
+                f"the kernel {os.uname().release} of this host has no {subject}: it is not built in, and the module "
                 f"{module} cannot be loaded"
             )
         return str(exc)

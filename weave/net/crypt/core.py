@@ -16,7 +16,7 @@ from weave.net.crypt import keys, limits, probe_messages
 from weave.net.crypt.candidates import KernelTunnel
 from weave.net.crypt.effects import Effect, LinksChanged, ReconcileKernel, SecureLink, SendProbe, TunnelQuality
 from weave.net.crypt.key_messages import AddressPair
-from weave.net.crypt.peer import Counterpart, Host, SecurePeer
+from weave.net.crypt.peer import LocalHost, RemotePeer, SecurePeer
 from weave.net.ipsec.plan import AssociationId
 from weave.net.wireguard.plan import DesiredWireGuardDevice
 from weave.noise.keys import KeyPair
@@ -42,9 +42,9 @@ class CryptCore:
 
     def __init__(
         self,
-        host: Host,
+        host: LocalHost,
         wireguard: KeyPair,
-        found: AdoptedState,
+        adopted: AdoptedState,
         *,
         rng: Random,
         entropy: Callable[[int], bytes],
@@ -52,13 +52,15 @@ class CryptCore:
     ) -> None:
         self.refused = 0
         """The number of invalid or forged key exchange messages and probes."""
-        self._host, self._wireguard = host, wireguard
-        self._rng, self._entropy = rng, entropy
+        self._host = host
+        self._wireguard = wireguard
+        self._rng = rng
+        self._entropy = entropy
         self._peers: dict[PeerName, SecurePeer] = {}
         self._epochs: dict[bytes, PeerName] = {}
-        self._adopted_keys = found.wireguard_keys
-        self._adopted_pairs = dict(found.esp_in_use or {})
-        self._kept_until = now + limits.KEPT_S
+        self._adopted_keys = adopted.wireguard_keys
+        self._adopted_pairs = dict(adopted.esp_in_use or {})
+        self._adopted_until = now + limits.KEPT_S
         self._links: dict[PeerName, SecureLink] = {}
 
     # -- queries --------------------------------------------------------------------------------------------------
@@ -72,7 +74,7 @@ class CryptCore:
         peers = (peer.desired_wireguard() for peer in self._peers.values())
         return DesiredWireGuardDevice(
             self._wireguard.private,
-            self._host.claim.wireguard_port,
+            self._host.tunnel_support.wireguard_port,
             tuple(peer for peer in peers if peer is not None),
             self._adopted_keys,
         )
@@ -85,7 +87,7 @@ class CryptCore:
         """Return the address pairs that still use XFRM policies and SAs from the previous router process."""
         return frozenset(self._adopted_pairs) - self.esp_in_use().keys()
 
-    def protected(self) -> frozenset[IPAddress]:
+    def ipsec_addresses(self) -> frozenset[IPAddress]:
         """Return the peer addresses to which VXLAN must be encapsulated in IPsec ESP."""
         return frozenset(pair.other for pair in (*self.esp_in_use(), *self.adopted_pairs()))
 
@@ -94,15 +96,15 @@ class CryptCore:
         return {
             (association.destination, association.spi)
             for peer in self._peers.values()
-            for association in peer.key_exchange.installed()
+            for association in peer.key_exchange.installed_associations()
         }
 
-    def measured(self, traffic: Mapping[bytes | AssociationId, tuple[int, int]]) -> dict[PeerName, TunnelQuality]:
+    def qualities(self, traffic: Mapping[bytes | AssociationId, tuple[int, int]]) -> dict[PeerName, TunnelQuality]:
         """Return the measurements, such as RTT and packet loss, of each tunnel in use.
 
         `traffic` maps each WireGuard public key and each IPsec SA to its counters of sent and received bytes.
         """
-        found = {}
+        qualities = {}
         for name, link in self._links.items():
             peer = self._peers[name]
             if link.mode is None:
@@ -116,12 +118,12 @@ class CryptCore:
                 else [(association.destination, association.spi) for association in held if association is not None]
             )
             sums = [traffic.get(key, (0, 0)) for key in keys_]
-            found[name] = TunnelQuality(
-                *peer.measured(link.mode), sum(sent for sent, _ in sums), sum(received for _, received in sums)
+            qualities[name] = TunnelQuality(
+                *peer.quality(link.mode), sum(sent for sent, _ in sums), sum(received for _, received in sums)
             )
-        return found
+        return qualities
 
-    def peers_by(self, tunnel: KernelTunnel) -> list[PeerName]:
+    def peers_using(self, tunnel: KernelTunnel) -> list[PeerName]:
         """Return the peers for which a tunnel of this type (WireGuard or IPsec) is to be configured in the kernel."""
         is_wireguard = tunnel is KernelTunnel.WIREGUARD
         return sorted(
@@ -134,7 +136,7 @@ class CryptCore:
         """Return the time at which `tick` must run next."""
         return min(
             (peer.deadline() for peer in self._peers.values()),
-            default=inf if not (self._adopted_keys or self._adopted_pairs) else self._kept_until,
+            default=inf if not (self._adopted_keys or self._adopted_pairs) else self._adopted_until,
         )
 
     def resize(self, segment_mtu: int) -> None:
@@ -145,21 +147,23 @@ class CryptCore:
 
     def set_password_keys(self, password_keys: tuple[bytes, ...]) -> None:
         """Replace the pre-shared keys of the key exchange. Existing tunnels keep their keys until they are rekeyed."""
-        self._host = replace(self._host, party=replace(self._host.party, password_keys=password_keys))
+        self._host = replace(self._host, identity=replace(self._host.identity, password_keys=password_keys))
         for peer in self._peers.values():
-            peer.key_exchange.set_party(self._host.party)
+            peer.key_exchange.set_identity(self._host.identity)
 
     # -- events ---------------------------------------------------------------------------------------------------
 
-    def set_peers(self, counterparts: Iterable[Counterpart], now: float) -> list[Effect]:
+    def set_peers(self, remote_peers: Iterable[RemotePeer], now: float) -> list[Effect]:
         """Set the peers that need encrypted tunnels."""
-        by_name = {each.peer: each for each in counterparts}
+        by_name = {remote.peer: remote for remote in remote_peers}
         effects: list[Effect] = []
-        removed, changed = sorted(self._peers.keys() - by_name.keys()), []
+        removed = sorted(self._peers.keys() - by_name.keys())
+        changed = []
         for name in removed:
             effects += self._peers.pop(name).close()
         for name in sorted(by_name):
-            desired, known = by_name[name], self._peers.get(name)
+            desired = by_name[name]
+            known = self._peers.get(name)
             if known is not None and known.desired.static_key == desired.static_key:
                 if known.desired != desired:
                     changed.append(name)
@@ -167,12 +171,17 @@ class CryptCore:
                 continue
             changed.append(name)
             peer = self._peers[name] = SecurePeer(
-                self._host, desired, adopted=self._adopted(desired), rng=self._rng, entropy=self._entropy, now=now
+                self._host,
+                desired,
+                adopted=self._adopted_tunnels(desired),
+                rng=self._rng,
+                entropy=self._entropy,
+                now=now,
             )
             effects += peer.tick(now)
         return self._finish(effects, now, [*removed, *changed])
 
-    def trust(self, addresses: Collection[IPAddress], now: float) -> list[Effect]:
+    def set_trusted(self, addresses: Collection[IPAddress], now: float) -> list[Effect]:
         """Allow plain VXLAN to these addresses: remove the XFRM policies that the previous router process left."""
         return self._finish(
             self._release(frozenset(), {pair for pair in self._adopted_pairs if pair.other in addresses}), now, ()
@@ -190,14 +199,14 @@ class CryptCore:
             (),
         )
 
-    def message(self, peer: PeerName, payload: bytes, now: float) -> list[Effect]:
+    def handle_message(self, peer: PeerName, payload: bytes, now: float) -> list[Effect]:
         """Pass a key exchange message to the sending peer's state machine; ignore messages from unknown peers."""
         known = self._peers.get(peer)
         if known is None:
             return []
-        return self._finish(known.message(payload, now), now, [peer])
+        return self._finish(known.handle_message(payload, now), now, [peer])
 
-    def probe(self, data: bytes, source: IPAddress, now: float) -> list[Effect]:
+    def handle_probe(self, data: bytes, source: IPAddress, now: float) -> list[Effect]:
         """Authenticate and process a tunnel probe or probe reply; count authentication failures."""
         try:
             probe = probe_messages.decode(data)
@@ -216,31 +225,34 @@ class CryptCore:
         ):
             self.refused += 1
             return []
-        return self._finish(peer.probe(probe, epoch, now), now, [name])
+        return self._finish(peer.handle_probe(probe, epoch, now), now, [name])
 
-    def expired(self, association_ids: Iterable[AssociationId], now: float) -> list[Effect]:
+    def handle_expired(self, association_ids: Iterable[AssociationId], now: float) -> list[Effect]:
         """Rekey the IPsec SAs that have expired or that the kernel no longer has."""
         expired = set(association_ids)
         effects: list[Effect] = []
         for peer in self._peers.values():
             current = peer.key_exchange.current
             held = (current.inbound, current.outbound) if current is not None else ()
-            if any(item is not None and (item.destination, item.spi) in expired for item in held):
-                effects += peer.renew(now)
+            if any(
+                association is not None and (association.destination, association.spi) in expired
+                for association in held
+            ):
+                effects += peer.rekey(now)
         return self._finish(effects, now, ())
 
-    def association_missing(self, destination: IPAddress, now: float) -> list[Effect]:
+    def handle_acquire(self, destination: IPAddress, now: float) -> list[Effect]:
         """Rekey after an XFRM acquire: the kernel has packets for this address but no SA."""
         effects: list[Effect] = []
         for peer in self._peers.values():
             if peer.esp_in_use is not None and peer.esp_in_use[0].other == destination:
-                effects += peer.renew(now)
+                effects += peer.rekey(now)
         return self._finish(effects, now, ())
 
-    def refuse(self, peer: PeerName, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
+    def disable_tunnel(self, peer: PeerName, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
         """Disable a tunnel type for one peer temporarily, because the local kernel rejected its configuration."""
         known = self._peers.get(peer)
-        return [] if known is None else self._finish(known.refuse(tunnel, reason, now), now, [peer])
+        return [] if known is None else self._finish(known.disable_tunnel(tunnel, reason, now), now, [peer])
 
     def note_unsent(self, probe: SendProbe, error: str) -> None:
         """Record that a probe could not be sent."""
@@ -252,29 +264,30 @@ class CryptCore:
         """Run the timers that are due."""
         due = [name for name in sorted(self._peers) if self._peers[name].deadline() <= now]
         effects = [effect for name in due for effect in self._peers[name].tick(now)]
-        if now >= self._kept_until:
+        if now >= self._adopted_until:
             effects += self._release(self._adopted_keys, set(self._adopted_pairs))
         return self._finish(effects, now, due)
 
     # -- work -----------------------------------------------------------------------------------------------------
 
-    def _adopted(self, desired: Counterpart) -> Sequence[KernelTunnel]:
+    def _adopted_tunnels(self, desired: RemotePeer) -> Sequence[KernelTunnel]:
         """Return the tunnels to a peer that the previous router process left in the kernel."""
-        found = []
+        tunnels = []
         if desired.claim.wireguard_key in self._adopted_keys:
-            found.append(KernelTunnel.WIREGUARD)
+            tunnels.append(KernelTunnel.WIREGUARD)
         if desired.pair in self._adopted_pairs:
-            found.append(KernelTunnel.IPSEC)
-        return found
+            tunnels.append(KernelTunnel.IPSEC)
+        return tunnels
 
-    def _finish(self, effects: list[Effect], now: float, touched: Sequence[PeerName]) -> list[Effect]:
-        """Refresh the cached link status and key epochs of the `touched` peers.
+    def _finish(self, effects: list[Effect], now: float, changed_peers: Sequence[PeerName]) -> list[Effect]:
+        """Refresh the cached link status and key epochs of the `changed_peers` peers.
 
         Return `effects`, plus the removal of replaced tunnels, and `LinksChanged` if a link's status has changed.
         """
         changed = False
-        for name in touched:
-            peer, before = self._peers.get(name), self._links.pop(name, None)
+        for name in changed_peers:
+            peer = self._peers.get(name)
+            before = self._links.pop(name, None)
             if peer is None:
                 changed = True
                 continue
@@ -293,7 +306,7 @@ class CryptCore:
         current = peer.key_exchange.current
         if current is None or not (self._adopted_keys or self._adopted_pairs):
             return []
-        has_better = current.outbound is not None or current.why or link.mode is KernelTunnel.WIREGUARD
+        has_better = current.outbound is not None or current.reason or link.mode is KernelTunnel.WIREGUARD
         return self._release({peer.desired.claim.wireguard_key}, {peer.desired.pair} if has_better else ())
 
     def _release(self, wireguard_keys: Collection[bytes], pairs: Collection[AddressPair]) -> list[Effect]:

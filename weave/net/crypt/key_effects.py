@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from weave.names import PeerName
-from weave.net.crypt.key_messages import AddressPair, Terms
+from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
 from weave.netlink.xfrm import Association
 from weave.noise.handshake_state import HandshakeState
 from weave.noise.keys import KeyPair
@@ -21,7 +21,7 @@ class Epoch:
     inbound: Association | None
     """The inbound IPsec SA. Without IPsec, both this field and `outbound` are None."""
     outbound: Association | None
-    why: str = ""
+    reason: str = ""
     """The reason why IPsec was requested but not negotiated."""
 
 
@@ -65,7 +65,7 @@ Effect = SendMessage | AddAssociation | UseAssociation | DropAssociation | KeysA
 
 
 @dataclass(frozen=True, slots=True)
-class Party:
+class LocalIdentity:
     """This host's identity and secret keys for the key exchange."""
 
     name: PeerName
@@ -75,12 +75,12 @@ class Party:
 
 
 @dataclass(slots=True)
-class Offer:
+class PendingOffer:
     """A key offer that the peer has not answered yet."""
 
     state: HandshakeState
     id: bytes
-    terms: Terms
+    parameters: ExchangeParameters
 
 
 @dataclass(slots=True)

@@ -28,8 +28,8 @@ from weave.errors import RemoteError
 from weave.names import PeerName
 from weave.net.crypt import key_effects, keys, limits
 from weave.net.crypt import key_messages as wire
-from weave.net.crypt.key_effects import Effect, Epoch, Offer, Party, PendingExchange, SendMessage
-from weave.net.crypt.key_messages import AddressPair, Terms
+from weave.net.crypt.key_effects import Effect, Epoch, LocalIdentity, PendingExchange, PendingOffer, SendMessage
+from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
 from weave.netlink.xfrm import Association
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.wire import WireError
@@ -39,21 +39,31 @@ class KeyExchange:
     """The local state of the key exchange with one peer."""
 
     def __init__(
-        self, me: Party, peer: PeerName, static_key: bytes, *, rng: Random, entropy: Callable[[int], bytes], now: float
+        self,
+        identity: LocalIdentity,
+        peer: PeerName,
+        static_key: bytes,
+        *,
+        rng: Random,
+        entropy: Callable[[int], bytes],
+        now: float,
     ) -> None:
         self.current: Epoch | None = None
         self.failure = ""
         """Why the last attempt failed, as shown to the operator."""
         self.refused = 0
-        self._me, self._peer, self._static_key = me, peer, static_key
-        self._rng, self._entropy = rng, entropy
-        self._initiates = me.name < peer
-        ends = (me.name, peer) if self._initiates else (peer, me.name)
+        self._identity = identity
+        self._peer = peer
+        self._static_key = static_key
+        self._rng = rng
+        self._entropy = entropy
+        self._is_initiator = identity.name < peer
+        ends = (identity.name, peer) if self._is_initiator else (peer, identity.name)
         self._prologue = wire.prologue(*ends)
         self._pair: AddressPair | None = None
         self._previous: Epoch | None = None
         self._previous_until = inf
-        self._offer: Offer | None = None
+        self._offer: PendingOffer | None = None
         self._pending: PendingExchange | None = None
         self._confirm: bytes | None = None
         self._confirms_left = 0
@@ -61,7 +71,7 @@ class KeyExchange:
         self._rekey_at = inf
         self._attempt_at = now
         self._backoff = limits.OFFER_RETRY_S
-        self._latest_sent = (me.incarnation, 0)
+        self._latest_sent = (identity.incarnation, 0)
         """The incarnation and number of the latest offer sent.
 
         The incarnation may exceed the stored one if the state file was restored.
@@ -81,21 +91,23 @@ class KeyExchange:
         for epoch in self.epochs():
             self._drop(epoch)
         if self.current is not None:
-            self.current = replace(self.current, inbound=None, outbound=None, why="")
-        self._previous, self._pending = None, None
+            self.current = replace(self.current, inbound=None, outbound=None, reason="")
+        self._previous = None
+        self._pending = None
         if pair is not None:
             self._retry_soon(now)
         return self._run_due(now)
 
-    def renew(self, now: float) -> list[Effect]:
+    def rekey(self, now: float) -> list[Effect]:
         """Rekey now, because the current keys have expired or are missing from the kernel."""
         self._rekey_at = min(self._rekey_at, now)
         self._retry_soon(now)
         return self._run_due(now)
 
-    def set_party(self, me: Party) -> None:
+    def set_identity(self, identity: LocalIdentity) -> None:
         """Set this host's keys for future key exchanges. An unanswered key offer is replaced by a new offer."""
-        self._me, self._offer = me, None
+        self._identity = identity
+        self._offer = None
 
     def retry_now(self, now: float) -> list[Effect]:
         """Retry the key exchange now, because the peer is reachable again."""
@@ -108,7 +120,8 @@ class KeyExchange:
         for epoch in self.epochs():
             self._drop(epoch)
         self.current = self._previous = self._pending = None
-        effects, self._effects = self._effects, []
+        effects = self._effects
+        self._effects = []
         return effects
 
     def epochs(self) -> list[Epoch]:
@@ -116,7 +129,7 @@ class KeyExchange:
         pending = None if self._pending is None else self._pending.epoch
         return [epoch for epoch in (pending, self.current, self._previous) if epoch is not None]
 
-    def installed(self) -> list[Association]:
+    def installed_associations(self) -> list[Association]:
         """Return the installed IPsec SAs. An unconfirmed key exchange has only an inbound SA."""
         held = [] if self._pending is None else [self._pending.epoch.inbound]
         for epoch in filter(None, (self.current, self._previous)):
@@ -127,30 +140,30 @@ class KeyExchange:
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        attempt = max(self._attempt_at, self._rekey_at if self._is_satisfied() else 0.0)
+        attempt = max(self._attempt_at, self._rekey_at if self._has_current_keys() else 0.0)
         return min(attempt, self._previous_until, self._confirm_at)
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
         return self._run_due(now)
 
-    def message(self, payload: bytes, now: float) -> list[Effect]:
+    def handle_message(self, payload: bytes, now: float) -> list[Effect]:
         """Authenticate and process a key exchange message; count invalid messages."""
         try:
             message = wire.decode(payload)
             match message.kind:
-                case wire.OFFER if not self._initiates:
+                case wire.OFFER if not self._is_initiator:
                     self._on_offer(message, now)
-                case wire.ACCEPT if self._initiates:
+                case wire.ACCEPT if self._is_initiator:
                     self._on_accept(message, now)
-                case wire.STALE if self._initiates:
+                case wire.STALE if self._is_initiator:
                     self._on_stale(message, now)
-                case wire.CONFIRM if not self._initiates:
+                case wire.CONFIRM if not self._is_initiator:
                     self._on_confirm(message, now)
-                case wire.DONE if self._initiates:
+                case wire.DONE if self._is_initiator:
                     self._on_done(message, now)
-                case wire.POKE if self._initiates:
-                    self._on_poke(now)
+                case wire.POKE if self._is_initiator:
+                    self._on_rekey_request(now)
         except PskMismatchError:
             self.failure = "the peer uses a password that is not configured on this host"
         except RemoteError:
@@ -161,20 +174,20 @@ class KeyExchange:
         if self._pending is not None and self._pending.offer == message.body:
             self._effects.append(SendMessage(self._pending.answer))
             return
-        state = self._handshake(self._me.password_keys)
-        remote = wire.unpack_terms(state.read_message(message.body))
+        state = self._handshake(self._identity.password_keys)
+        remote = wire.unpack_parameters(state.read_message(message.body))
         if state.remote_static != self._static_key:
             raise WireError("key offer rejected: sent with the static key of another peer")
-        if (remote.incarnation, remote.number) <= self._latest_received:
-            floor = state.write_message(wire.pack_floor(self._latest_received))
+        if (remote.incarnation, remote.sequence) <= self._latest_received:
+            floor = state.write_message(wire.pack_min_sequence(self._latest_received))
             self._effects.append(SendMessage(wire.encode(wire.STALE, message.id, floor)))
             raise WireError("stale key offer: replayed, or older than the latest offer")
-        self._latest_received = remote.incarnation, remote.number
-        if self._pending is not None and remote.current == self._pending.epoch.id:
+        self._latest_received = remote.incarnation, remote.sequence
+        if self._pending is not None and remote.current_epoch == self._pending.epoch.id:
             self._adopt_pending(now)
-        local = self._terms(remote)
-        answer = wire.encode(wire.ACCEPT, message.id, state.write_message(wire.pack_terms(local)))
-        epoch = self._epoch(state, local, remote, self._me.password_keys[0])
+        local = self._local_parameters(remote)
+        answer = wire.encode(wire.ACCEPT, message.id, state.write_message(wire.pack_parameters(local)))
+        epoch = self._epoch(state, local, remote, self._identity.password_keys[0])
         if self._pending is not None:
             self._drop(self._pending.epoch)
         self._pending = PendingExchange(epoch, message.body, answer)
@@ -187,49 +200,52 @@ class KeyExchange:
         if offer is None or message.id != offer.id:
             return
         self._offer = None  # the handshake state is useless after an invalid message
-        remote = wire.unpack_terms(offer.state.read_message(message.body))
-        epoch = self._epoch(offer.state, offer.terms, remote, self._me.password_keys[offer.state.psk_index])
+        remote = wire.unpack_parameters(offer.state.read_message(message.body))
+        epoch = self._epoch(offer.state, offer.parameters, remote, self._identity.password_keys[offer.state.psk_index])
         if epoch.inbound is not None:
             self._effects.append(key_effects.AddAssociation(epoch.inbound))
         self._adopt(epoch, now)
-        confirm = wire.seal(keys.confirm_key(epoch.send_key), wire.CONFIRM, epoch.id)
+        confirm = wire.confirmation_mac(keys.confirm_key(epoch.send_key), wire.CONFIRM, epoch.id)
         self._confirm = wire.encode(wire.CONFIRM, epoch.id, confirm)
-        self._confirms_left, self._confirm_at = limits.CONFIRM_ATTEMPTS, now
+        self._confirms_left = limits.CONFIRM_ATTEMPTS
+        self._confirm_at = now
 
     def _on_stale(self, message: wire.KeyMessage, now: float) -> None:
         offer = self._offer
         if offer is None or message.id != offer.id:
             return
         self._offer = None
-        self._latest_sent = max(self._latest_sent, wire.unpack_floor(offer.state.read_message(message.body)))
+        self._latest_sent = max(self._latest_sent, wire.unpack_min_sequence(offer.state.read_message(message.body)))
         self._retry_soon(now)
 
     def _on_confirm(self, message: wire.KeyMessage, now: float) -> None:
         pending = self._pending
         if pending is not None and message.id == pending.epoch.id:
-            self._require_seal(pending.epoch, message)
+            self._verify_mac(pending.epoch, message)
             self._adopt_pending(now)
         elif self.current is None or message.id != self.current.id:
             return
         assert self.current is not None
-        self._require_seal(self.current, message)
-        done = wire.seal(keys.confirm_key(self.current.send_key), wire.DONE, message.id)
+        self._verify_mac(self.current, message)
+        done = wire.confirmation_mac(keys.confirm_key(self.current.send_key), wire.DONE, message.id)
         self._effects.append(SendMessage(wire.encode(wire.DONE, message.id, done)))
 
     def _adopt_pending(self, now: float) -> None:
         assert self._pending is not None
-        epoch, self._pending = self._pending.epoch, None
+        epoch = self._pending.epoch
+        self._pending = None
         self._adopt(epoch, now)
         self._previous_until = now + limits.GRACE_S
 
     def _on_done(self, message: wire.KeyMessage, now: float) -> None:
         if self.current is None or message.id != self.current.id or self._confirm is None:
             return
-        self._require_seal(self.current, message)
-        self._confirm, self._confirm_at = None, inf
+        self._verify_mac(self.current, message)
+        self._confirm = None
+        self._confirm_at = inf
         self._previous_until = now + limits.GRACE_S
 
-    def _on_poke(self, now: float) -> None:
+    def _on_rekey_request(self, now: float) -> None:
         if now - self._attempted_at >= limits.MIN_POKE_S:
             self._rekey_at = now
             self._retry_soon(now)
@@ -246,73 +262,78 @@ class KeyExchange:
             self._repeat_confirm(now)
         if self._needs_epoch(now) and self._attempt_at <= now:
             self._start_attempt(now)
-        effects, self._effects = self._effects, []
+        effects = self._effects
+        self._effects = []
         return effects
 
     def _repeat_confirm(self, now: float) -> None:
         if not self._confirms_left or self._confirm is None:
-            self._confirm, self._confirm_at = None, inf
+            self._confirm = None
+            self._confirm_at = inf
             self._rekey_at = now
             return
         self._effects.append(SendMessage(self._confirm))
         self._confirms_left -= 1
         self._confirm_at = now + limits.CONFIRM_RETRY_S
 
-    def _is_satisfied(self) -> bool:
+    def _has_current_keys(self) -> bool:
         """Return whether the current keys suffice until the next scheduled rekey.
 
         They suffice if IPsec is set up, was refused, or is not wanted. Without current keys, the result is False.
         """
         if self.current is None:
             return False
-        return self._pair is None or self.current.outbound is not None or bool(self.current.why)
+        return self._pair is None or self.current.outbound is not None or bool(self.current.reason)
 
     def _needs_epoch(self, now: float) -> bool:
-        return not self._is_satisfied() or self._rekey_at <= now
+        return not self._has_current_keys() or self._rekey_at <= now
 
     def _retry_soon(self, now: float) -> None:
-        self._attempt_at, self._backoff = max(now, self._attempted_at + limits.MIN_POKE_S), limits.OFFER_RETRY_S
+        self._attempt_at = max(now, self._attempted_at + limits.MIN_POKE_S)
+        self._backoff = limits.OFFER_RETRY_S
 
     def _start_attempt(self, now: float) -> None:
         """Start a key exchange. The initiator sends a key offer; the responder asks the initiator to send one."""
         self._attempted_at = now
         self._attempt_at = now + self._backoff * self._rng.uniform(1.0, 1.25)
         self._backoff = min(2 * self._backoff, limits.MAX_OFFER_RETRY_S)
-        if not self._initiates:
+        if not self._is_initiator:
             self._effects.append(SendMessage(wire.encode(wire.POKE, b"", bytes([self._pair is not None]))))
             return
         incarnation, number = self._latest_sent
         self._latest_sent = incarnation, number + 1
-        terms = self._terms(None)
-        state = self._handshake(self._me.password_keys)
+        terms = self._local_parameters(None)
+        state = self._handshake(self._identity.password_keys)
         try:
-            message = state.write_message(wire.pack_terms(terms))
+            message = state.write_message(wire.pack_parameters(terms))
         except RemoteError as exc:
             # The peer's key is invalid. The mesh admits no such peer, but one peer must never stop the others.
             self.failure = str(exc)
             return
-        self._offer = Offer(state, message[: wire.ID_BYTES], terms)
+        self._offer = PendingOffer(state, message[: wire.ID_BYTES], terms)
         self._effects.append(SendMessage(wire.encode(wire.OFFER, b"", message)))
 
     def _handshake(self, psks: Sequence[bytes]) -> HandshakeState:
         return HandshakeState(
             wire.PROTOCOL,
-            initiator=self._initiates,
+            initiator=self._is_initiator,
             prologue=self._prologue,
-            static=self._me.static,
+            static=self._identity.static,
             ephemeral=self._entropy(keys.KEY_BYTES),
             psks=psks,
-            remote_static=self._static_key if self._initiates else None,
+            remote_static=self._static_key if self._is_initiator else None,
         )
 
-    def _terms(self, remote: Terms | None) -> Terms:
+    def _local_parameters(self, remote: ExchangeParameters | None) -> ExchangeParameters:
         """Return the local IPsec parameters for a key offer, or for the reply to the peer's offer."""
         current = b"" if self.current is None else self.current.id
-        local = Terms(pair=self._pair, incarnation=self._latest_sent[0], number=self._latest_sent[1], current=current)
+        local = ExchangeParameters(
+            pair=self._pair, incarnation=self._latest_sent[0], sequence=self._latest_sent[1], current_epoch=current
+        )
         if self._pair is None:
-            return replace(local, why="the other end does not need IPsec now")
+            return replace(local, reason="the other end does not need IPsec now")
         if remote is not None and remote.spi and not self._pair.fits(remote.pair):
-            return replace(local, why="there is NAT between the two hosts, which ESP does not support")
+            return replace(local, reason="there is NAT between the two hosts, which ESP does not support")
         return replace(local, spi=self._spi())
 
     def _spi(self) -> int:
@@ -322,10 +343,12 @@ class KeyExchange:
             if spi >= limits.MIN_SPI and spi not in used:
                 return spi
 
-    def _epoch(self, state: HandshakeState, local: Terms, remote: Terms, password_key: bytes) -> Epoch:
+    def _epoch(
+        self, state: HandshakeState, local: ExchangeParameters, remote: ExchangeParameters, password_key: bytes
+    ) -> Epoch:
         send, receive = state.split_keys()
         inbound = outbound = None
-        why = remote.why or local.why if local.pair == self._pair else ""
+        why = remote.reason or local.reason if local.pair == self._pair else ""
         if local.spi and remote.spi and local.pair == self._pair and self._pair is not None:
             if self._pair.fits(remote.pair):
                 inbound = Association(self._pair.other, self._pair.own, local.spi, keys.esp_key(receive, local.spi))
@@ -338,7 +361,8 @@ class KeyExchange:
         """Switch outbound traffic to the keys of a new epoch, and schedule the next rekey."""
         if self._previous is not None:
             self._drop(self._previous)
-        self._previous, self.current = self.current, epoch
+        self._previous = self.current
+        self.current = epoch
         self._previous_until = inf
         self._rekey_at = now + limits.REKEY_S * self._rng.uniform(1.0 - limits.REKEY_SPREAD, 1.0)
         self._backoff = limits.OFFER_RETRY_S
@@ -358,6 +382,6 @@ class KeyExchange:
             if association is not None
         ]
 
-    def _require_seal(self, epoch: Epoch, message: wire.KeyMessage) -> None:
-        if not wire.is_sealed(keys.confirm_key(epoch.receive_key), message):
+    def _verify_mac(self, epoch: Epoch, message: wire.KeyMessage) -> None:
+        if not wire.has_valid_mac(keys.confirm_key(epoch.receive_key), message):
             raise WireError("key confirmation is not authentic: invalid message authentication code")

@@ -29,7 +29,12 @@ from weave.noise.protocol import AES_GCM, IKPSK2, SHA256, NoiseProtocol
 from weave.wire import Plain, WireError, expect_bytes, expect_int, expect_list, expect_map, expect_str, pack, unpack
 
 PROTOCOL = NoiseProtocol(IKPSK2, AES_GCM, SHA256)
-OFFER, ACCEPT, CONFIRM, DONE, POKE, STALE = 1, 2, 3, 4, 5, 6
+OFFER = 1
+ACCEPT = 2
+CONFIRM = 3
+DONE = 4
+POKE = 5
+STALE = 6
 ID_BYTES = 8
 MAX_NUMBER = (1 << 48) - 1
 _CONTEXT = b"weave link keys 1\0"
@@ -51,18 +56,18 @@ Way = AddressPair  # the name in earlier releases
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class ExchangeParameters:
     """One peer's key exchange parameters: its inbound SPI, the IPsec addresses, and counters against replay."""
 
     spi: int = 0
     """The SPI for receiving ESP; 0 if the sender does not want ESP."""
     pair: AddressPair | None = None
     incarnation: int = 0
-    number: int = 0
+    sequence: int = 0
     """Increases with every offer of one incarnation."""
-    current: bytes = b""
+    current_epoch: bytes = b""
     """The id of the sender's current epoch."""
-    why: str = ""
+    reason: str = ""
     """The reason why the sender declines IPsec."""
 
 
@@ -104,38 +109,38 @@ def epoch_id(handshake_hash: bytes) -> bytes:
     return sha256(_CONTEXT + handshake_hash).digest()[:ID_BYTES]
 
 
-def seal(key: bytes, kind: int, id_: bytes) -> bytes:
+def confirmation_mac(key: bytes, kind: int, id_: bytes) -> bytes:
     """Return the message authentication code of a key confirmation."""
     return digest(key, bytes([kind]) + id_, "sha256")
 
 
-def is_sealed(key: bytes, message: KeyMessage) -> bool:
+def has_valid_mac(key: bytes, message: KeyMessage) -> bool:
     """Return whether a key confirmation message is authentic."""
-    return compare_digest(message.body, seal(key, message.kind, message.id))
+    return compare_digest(message.body, confirmation_mac(key, message.kind, message.id))
 
 
-def pack_terms(terms: Terms) -> bytes:
+def pack_parameters(parameters: ExchangeParameters) -> bytes:
     """Encode the key exchange parameters."""
     value: dict[str, Plain] = {
-        "i": terms.incarnation,
-        "n": terms.number,
-        "cur": terms.current,
-        "spi": terms.spi,
-        "why": terms.why[:MAX_REASON_CHARACTERS],
+        "i": parameters.incarnation,
+        "n": parameters.sequence,
+        "cur": parameters.current_epoch,
+        "spi": parameters.spi,
+        "why": parameters.reason[:MAX_REASON_CHARACTERS],
     }
-    if terms.pair is not None:
-        value |= {"from": terms.pair.own.packed, "to": terms.pair.other.packed}
+    if parameters.pair is not None:
+        value |= {"from": parameters.pair.own.packed, "to": parameters.pair.other.packed}
     return pack(value)
 
 
-def unpack_terms(data: bytes) -> Terms:
+def unpack_parameters(data: bytes) -> ExchangeParameters:
     """Decode the remote peer's key exchange parameters."""
     body = expect_map(unpack(data), "terms of a link")
     spi = expect_int(body.get("spi"), "an SPI", high=MAX_SPI)
     if 0 < spi < MIN_SPI:
         raise WireError(f"invalid key exchange message: SPI {spi} is in the reserved range")
     pair = _pair(body)
-    return Terms(
+    return ExchangeParameters(
         spi if pair is not None else 0,
         pair,
         expect_int(body.get("i"), "an incarnation", high=MAX_SPI),
@@ -145,12 +150,12 @@ def unpack_terms(data: bytes) -> Terms:
     )
 
 
-def pack_floor(floor: tuple[int, int]) -> bytes:
+def pack_min_sequence(min_sequence: tuple[int, int]) -> bytes:
     """Encode the sequence number that the peer's next key offer must exceed, for replay protection."""
-    return pack({"floor": list(floor)})
+    return pack({"floor": list(min_sequence)})
 
 
-def unpack_floor(data: bytes) -> tuple[int, int]:
+def unpack_min_sequence(data: bytes) -> tuple[int, int]:
     """Decode the sequence number that the next key offer must exceed, for replay protection."""
     body = expect_map(unpack(data), "the answer to a stale offer")
     incarnation, number = expect_list(body.get("floor"), "a floor", size=2)

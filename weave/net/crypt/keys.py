@@ -45,9 +45,9 @@ def exchange_psk(password_key: bytes) -> bytes:
     return _derive(password_key, b"pact")
 
 
-def pair_key(password_key: bytes, one: bytes, other: bytes) -> bytes:
+def pair_key(password_key: bytes, first_key: bytes, second_key: bytes) -> bytes:
     """Derive the WireGuard pre-shared key for two peers from the password key and their public keys, in any order."""
-    return _derive(password_key, b"wireguard psk" + min(one, other) + max(one, other))
+    return _derive(password_key, b"wireguard psk" + min(first_key, second_key) + max(first_key, second_key))
 
 
 def confirm_key(split_key: bytes) -> bytes:

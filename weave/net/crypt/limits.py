@@ -52,7 +52,8 @@ ANSWER_S = 1.0
 """The probe timeout: longer than any terrestrial round trip, and short enough to fail over in seconds."""
 MAX_ANSWER_S = 8.0
 """The maximum probe timeout for a slow peer. The mesh declares a peer dead after 9 s."""
-SLOW_FACTOR, SLOW_DECAY = 2.0, 0.9
+SLOW_FACTOR = 2.0
+SLOW_DECAY = 0.9
 """The probe timeout is twice the slowest recent round trip, which decays by 0.9 with each new sample."""
 OVERDUE_S = 10.0
 """How long a late answer still shows that the peer is slow rather than dead."""
@@ -60,9 +61,11 @@ STALLED_S = 0.25
 """The timer delay that indicates a stall of the local host; probe replies may then still be queued."""
 LOST_PROBES = 4
 """Lost probes in a row after which a tunnel fails. The last three are half a second apart, so this takes about 4 s."""
-PROBES_KEPT, MANY_LOST = 20, 7
+PROBES_KEPT = 20
+MANY_LOST = 7
 """A tunnel also fails if 7 of its latest 20 probes are lost. A fifth of packets is lost then, and TCP hardly works."""
-PROBES_STEADY, FEW_LOST = 12, 1
+PROBES_STEADY = 12
+FEW_LOST = 1
 """After a failure due to loss, at most 1 of 12 probes may be lost before the tunnel is used again."""
 LARGE_EVERY = 5
 """Every Nth probe is padded to the maximum packet size."""

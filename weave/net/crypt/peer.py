@@ -12,7 +12,13 @@ from random import Random
 from weave.addresses import IPAddress
 from weave.names import PeerName
 from weave.net.crypt import key_effects, keys, limits, probe_messages
-from weave.net.crypt.candidates import Claim, KernelAbility, KernelTunnel, candidates, why_not
+from weave.net.crypt.candidates import (
+    KernelCapabilities,
+    KernelTunnel,
+    TunnelSupport,
+    common_tunnels,
+    unsupported_reason,
+)
 from weave.net.crypt.effects import (
     Effect,
     InstallAssociation,
@@ -22,21 +28,21 @@ from weave.net.crypt.effects import (
     SendKeyMessage,
     SendProbe,
 )
-from weave.net.crypt.key_effects import Epoch, Party
+from weave.net.crypt.key_effects import Epoch, LocalIdentity
 from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import AddressPair
 from weave.net.crypt.probe_messages import ANSWER, REQUEST, TunnelProbe
-from weave.net.crypt.probing import FAILED, PROVEN, ProbeRequest, TunnelMonitor
+from weave.net.crypt.probing import FAILED, VERIFIED, ProbeRequest, TunnelMonitor
 from weave.net.wireguard.plan import DesiredWireGuardPeer
 
 
 @dataclass(frozen=True, slots=True)
-class Counterpart:
+class RemotePeer:
     """A remote peer that needs an encrypted tunnel: its key, supported tunnel types and underlay addresses."""
 
     peer: PeerName
     static_key: bytes
-    claim: Claim
+    claim: TunnelSupport
     way: AddressPair
     translated: bool
     """Whether there is NAT between the two hosts."""
@@ -53,12 +59,12 @@ class Counterpart:
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class LocalHost:
     """The local host's keys, tunnel support and MTUs, which apply to the encrypted links to all peers."""
 
-    party: Party
-    ability: KernelAbility
-    claim: Claim
+    identity: LocalIdentity
+    capabilities: KernelCapabilities
+    tunnel_support: TunnelSupport
     segment_mtu: int
     """The MTU of the container network."""
     tunnel_mtu: int
@@ -70,8 +76,8 @@ class SecurePeer:
 
     def __init__(
         self,
-        host: Host,
-        desired: Counterpart,
+        host: LocalHost,
+        desired: RemotePeer,
         *,
         adopted: Sequence[KernelTunnel],
         rng: Random,
@@ -79,7 +85,9 @@ class SecurePeer:
         now: float,
     ) -> None:
         self.desired = desired
-        self.key_exchange = KeyExchange(host.party, desired.peer, desired.static_key, rng=rng, entropy=entropy, now=now)
+        self.key_exchange = KeyExchange(
+            host.identity, desired.peer, desired.static_key, rng=rng, entropy=entropy, now=now
+        )
         self.monitors: dict[KernelTunnel, TunnelMonitor] = {}
         self.esp_in_use: tuple[AddressPair, int] | None = None
         """The address pair with IPsec policies, and the outbound SPI."""
@@ -88,7 +96,7 @@ class SecurePeer:
         self._needs_esp = False
         self._drop_esp_at = inf
         """The time at which the IPsec fallback is removed because WireGuard works."""
-        self._refused: dict[KernelTunnel, tuple[str, float]] = {}
+        self._disabled: dict[KernelTunnel, tuple[str, float]] = {}
         """Tunnels that the local kernel rejected, each with the reason and the time of the next attempt."""
         self._adopted = frozenset(adopted)
         self._adopted_until = now + limits.ADOPTED_S
@@ -98,8 +106,10 @@ class SecurePeer:
     def candidates(self) -> tuple[KernelTunnel, ...]:
         """Return the tunnel types that both peers support, except types that the local kernel recently rejected."""
         desired = self.desired
-        found = candidates(self._host.claim, desired.claim, desired.pair.other.version, translated=desired.translated)
-        return tuple(tunnel for tunnel in found if tunnel not in self._refused)
+        tunnels = common_tunnels(
+            self._host.tunnel_support, desired.claim, desired.pair.other.version, is_behind_nat=desired.translated
+        )
+        return tuple(tunnel for tunnel in tunnels if tunnel not in self._disabled)
 
     def address(self, tunnel: KernelTunnel) -> IPAddress:
         """Return the VXLAN destination address for traffic through this tunnel."""
@@ -107,13 +117,14 @@ class SecurePeer:
 
     def desired_wireguard(self) -> DesiredWireGuardPeer | None:
         """Return the WireGuard peer configuration; None if the link does not use WireGuard or has no keys yet."""
-        epoch, desired = self.key_exchange.current, self.desired
+        epoch = self.key_exchange.current
+        desired = self.desired
         if epoch is None or KernelTunnel.WIREGUARD not in self.candidates():
             return None
         remote = desired.claim.wireguard_key
         return DesiredWireGuardPeer(
             remote,
-            keys.pair_key(epoch.password_key, self._host.claim.wireguard_key, remote),
+            keys.pair_key(epoch.password_key, self._host.tunnel_support.wireguard_key, remote),
             keys.inner_address(desired.peer),
             (desired.pair.other, desired.claim.wireguard_port),
             limits.KEEPALIVE_S if desired.translated else 0,
@@ -124,19 +135,19 @@ class SecurePeer:
         local = self.candidates()
         reasons: list[tuple[KernelTunnel, str]] = []
         for tunnel in KernelTunnel:
-            if tunnel in self._refused:
-                reasons.append((tunnel, self._refused[tunnel][0]))
+            if tunnel in self._disabled:
+                reasons.append((tunnel, self._disabled[tunnel][0]))
                 continue
             if tunnel not in local:
                 reasons.append(
                     (
                         tunnel,
-                        why_not(
+                        unsupported_reason(
                             tunnel,
-                            self._host.claim,
+                            self._host.tunnel_support,
                             self.desired.claim,
                             self.desired.pair.other.version,
-                            self._host.ability,
+                            self._host.capabilities,
                         ),
                     )
                 )
@@ -146,13 +157,13 @@ class SecurePeer:
                 return SecureLink(
                     self.desired.peer, tunnel, self.address(tunnel), monitor.rtt_s if monitor else None, tuple(reasons)
                 )
-            reasons.append((tunnel, self._why_unused(tunnel, monitor)))
+            reasons.append((tunnel, self._unused_reason(tunnel, monitor)))
         return SecureLink(self.desired.peer, None, None, None, tuple(reasons))
 
-    def measured(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
+    def quality(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
         """Return the RTT, the packet loss and the datagram size of a tunnel."""
         monitor = self.monitors.get(tunnel)
-        return (None, 0.0, 0) if monitor is None else (monitor.rtt_s, monitor.loss, self._large(tunnel))
+        return (None, 0.0, 0) if monitor is None else (monitor.rtt_s, monitor.loss, self._large_probe_bytes(tunnel))
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
@@ -160,17 +171,17 @@ class SecurePeer:
             self.key_exchange.deadline(),
             self._drop_esp_at,
             self._adopted_until if self._adopted else inf,
-            *(until for _, until in self._refused.values()),
+            *(until for _, until in self._disabled.values()),
             *(monitor.deadline() for monitor in self.monitors.values()),
         )
 
-    def resize(self, host: Host) -> None:
+    def resize(self, host: LocalHost) -> None:
         """Store the local host's settings (`host`), which contain a new overlay MTU."""
         self._host = host
 
     # -- events ---------------------------------------------------------------------------------------------------
 
-    def update(self, desired: Counterpart, now: float) -> list[Effect]:
+    def update(self, desired: RemotePeer, now: float) -> list[Effect]:
         """Apply a change of the remote peer's tunnel parameters, such as its address or capabilities."""
         has_moved = replace(self.desired, reachable=desired.reachable) != desired
         self.desired = desired
@@ -180,22 +191,22 @@ class SecurePeer:
             monitor.suspend(now, suspended=not desired.reachable)
         return [*self._perform(self.key_exchange.retry_now(now), now), *self.tick(now), ReconcileKernel()]
 
-    def message(self, payload: bytes, now: float) -> list[Effect]:
+    def handle_message(self, payload: bytes, now: float) -> list[Effect]:
         """Advance the key exchange with a message from the peer."""
-        return [*self._perform(self.key_exchange.message(payload, now), now), *self.tick(now)]
+        return [*self._perform(self.key_exchange.handle_message(payload, now), now), *self.tick(now)]
 
-    def probe(self, probe: TunnelProbe, epoch: Epoch, now: float) -> list[Effect]:
+    def handle_probe(self, probe: TunnelProbe, epoch: Epoch, now: float) -> list[Effect]:
         """Reply to an authenticated tunnel probe, or record a probe reply."""
         tunnel = KernelTunnel(probe.tunnel)
         monitor = self.monitors.get(tunnel)
         if probe.kind == ANSWER:
             if monitor is not None:
-                monitor.note_answer(probe.token, now, peer_proven=probe.proven)
+                monitor.note_answer(probe.token, now, peer_verified=probe.verified)
             return self.tick(now)
-        answer = TunnelProbe(ANSWER, tunnel, self._is_proven(tunnel, now), epoch.id, probe.token)
+        answer = TunnelProbe(ANSWER, tunnel, self._is_verified(tunnel, now), epoch.id, probe.token)
         datagram = probe_messages.encode(answer, keys.probe_key(epoch.send_key))
         if monitor is not None:
-            monitor.note_peer_probe(now, peer_proven=probe.proven)
+            monitor.note_peer_probe(now, peer_verified=probe.verified)
         return [
             SendProbe(
                 self.desired.peer,
@@ -209,29 +220,29 @@ class SecurePeer:
             *self.tick(now),
         ]
 
-    def renew(self, now: float) -> list[Effect]:
+    def rekey(self, now: float) -> list[Effect]:
         """Rekey, because the current keys have expired or are missing from the kernel."""
-        return self._perform(self.key_exchange.renew(now), now)
+        return self._perform(self.key_exchange.rekey(now), now)
 
-    def refuse(self, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
+    def disable_tunnel(self, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
         """Disable a tunnel for `REFUSED_S`, because the local kernel rejected it."""
-        self._refused[tunnel] = reason, now + limits.REFUSED_S
+        self._disabled[tunnel] = reason, now + limits.REFUSED_S
         return self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
         if self._adopted_until <= now:
             self._adopted = frozenset()
-        self._refused = {tunnel: failure for tunnel, failure in self._refused.items() if failure[1] > now}
+        self._disabled = {tunnel: failure for tunnel, failure in self._disabled.items() if failure[1] > now}
         local = self.candidates()
         for tunnel in [tunnel for tunnel in self.monitors if tunnel not in local]:
             del self.monitors[tunnel]
         effects: list[Effect] = []
         for tunnel, monitor in sorted(self.monitors.items()):
             before = monitor.phase
-            effects += [self._emit(tunnel, request, now) for request in monitor.tick(now)]
+            effects += [self._build_probe(tunnel, request, now) for request in monitor.tick(now)]
             if tunnel is KernelTunnel.IPSEC and monitor.phase == FAILED != before:
-                effects += self._perform(self.key_exchange.renew(now), now)  # the other end may have lost the keys
+                effects += self._perform(self.key_exchange.rekey(now), now)  # the other end may have lost the keys
         effects += self._choose_esp(local, now)
         effects += self._perform(self.key_exchange.tick(now), now)
         if KernelTunnel.WIREGUARD in local and self.key_exchange.current is not None:
@@ -252,14 +263,14 @@ class SecurePeer:
             return True
         return self._is_adopted(tunnel, now)
 
-    def _is_proven(self, tunnel: KernelTunnel, now: float) -> bool:
+    def _is_verified(self, tunnel: KernelTunnel, now: float) -> bool:
         """Return whether this host reports the tunnel as verified in the probes that it sends to the peer.
 
         A tunnel counts as verified if it passed its probes. A tunnel that the previous router process left also counts
         for a limited time, unless it fails.
         """
         monitor = self.monitors.get(tunnel)
-        return (monitor is not None and monitor.phase == PROVEN) or self._is_adopted(tunnel, now)
+        return (monitor is not None and monitor.phase == VERIFIED) or self._is_adopted(tunnel, now)
 
     def _is_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
         monitor = self.monitors.get(tunnel)
@@ -299,30 +310,30 @@ class SecurePeer:
         self.monitors.pop(KernelTunnel.IPSEC, None)
 
     def _perform(self, effects: Sequence[key_effects.Effect], now: float) -> list[Effect]:
-        found: list[Effect] = []
+        actions: list[Effect] = []
         for effect in effects:
             match effect:
                 case key_effects.SendMessage(payload):
-                    found.append(SendKeyMessage(self.desired.peer, payload))
+                    actions.append(SendKeyMessage(self.desired.peer, payload))
                 case key_effects.AddAssociation(association):
-                    found.append(InstallAssociation(self.desired.peer, association))
+                    actions.append(InstallAssociation(self.desired.peer, association))
                 case key_effects.DropAssociation(association):
-                    found.append(RemoveAssociation(association))
+                    actions.append(RemoveAssociation(association))
                 case key_effects.UseAssociation(pair, spi):
                     self.esp_in_use = pair, spi
                     self._track(KernelTunnel.IPSEC, now)
-                    found.append(ReconcileKernel())
+                    actions.append(ReconcileKernel())
                 case key_effects.KeysAgreed(epoch):
                     if epoch.outbound is None:
                         self._stop_esp()
-                    found.append(ReconcileKernel())
-        return found
+                    actions.append(ReconcileKernel())
+        return actions
 
-    def _emit(self, tunnel: KernelTunnel, request: ProbeRequest, now: float) -> SendProbe:
+    def _build_probe(self, tunnel: KernelTunnel, request: ProbeRequest, now: float) -> SendProbe:
         epoch = self.key_exchange.current
         assert epoch is not None, "tunnels are monitored only once keys are agreed"
-        probe = TunnelProbe(REQUEST, tunnel, self._is_proven(tunnel, now), epoch.id, request.token)
-        size = self._large(tunnel) if request.large else 0
+        probe = TunnelProbe(REQUEST, tunnel, self._is_verified(tunnel, now), epoch.id, request.token)
+        size = self._large_probe_bytes(tunnel) if request.is_large else 0
         return SendProbe(
             self.desired.peer,
             tunnel,
@@ -333,7 +344,7 @@ class SecurePeer:
             is_answer=False,
         )
 
-    def _large(self, tunnel: KernelTunnel) -> int:
+    def _large_probe_bytes(self, tunnel: KernelTunnel) -> int:
         """Return the probe size that matches the largest VXLAN-encapsulated container packet."""
         version = self.address(tunnel).version
         packet = self._host.segment_mtu + limits.VXLAN_OVERHEAD[version]
@@ -341,11 +352,11 @@ class SecurePeer:
             packet = min(packet, self._host.tunnel_mtu)
         return packet - probe_messages.UDP_OVERHEAD[version]
 
-    def _why_unused(self, tunnel: KernelTunnel, monitor: TunnelMonitor | None) -> str:
+    def _unused_reason(self, tunnel: KernelTunnel, monitor: TunnelMonitor | None) -> str:
         if self.key_exchange.current is None:
             return self.key_exchange.failure or "the key exchange with the peer has not completed yet"
         if tunnel is KernelTunnel.IPSEC and self._needs_esp and self.esp_in_use is None:
-            return self.key_exchange.current.why or "the IPsec key exchange has not completed yet"
+            return self.key_exchange.current.reason or "the IPsec key exchange has not completed yet"
         if monitor is None:
             return "the tunnel is not needed"
         return monitor.reason or "the other end has not verified the tunnel yet"

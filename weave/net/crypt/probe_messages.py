@@ -14,9 +14,10 @@ from struct import Struct
 
 from weave.wire import WireError
 
-REQUEST, ANSWER = 1, 2
+REQUEST = 1
+ANSWER = 2
 TOKEN_BYTES = 8
-PROVEN = 1
+VERIFIED = 1
 _HEADER = Struct("=BBBx8s8s")
 _MAC_BYTES = 16
 PROBE_BYTES = _HEADER.size + _MAC_BYTES
@@ -31,14 +32,14 @@ class TunnelProbe:
 
     kind: int
     tunnel: int
-    proven: bool
+    verified: bool
     epoch: bytes
     token: bytes
 
 
 def encode(probe: TunnelProbe, key: bytes, size: int = 0) -> bytes:
     """Encode and authenticate a tunnel probe, and pad the datagram to `size` bytes."""
-    header = _HEADER.pack(probe.kind, probe.tunnel, PROVEN if probe.proven else 0, probe.epoch, probe.token)
+    header = _HEADER.pack(probe.kind, probe.tunnel, VERIFIED if probe.verified else 0, probe.epoch, probe.token)
     return (header + _mac(key, header)).ljust(size, b"\0")
 
 
@@ -49,7 +50,7 @@ def decode(data: bytes) -> TunnelProbe:
     kind, tunnel, flags, epoch, token = _HEADER.unpack_from(data)
     if kind not in (REQUEST, ANSWER):
         raise WireError(f"invalid probe: unknown kind {kind}")
-    return TunnelProbe(kind, tunnel, bool(flags & PROVEN), epoch, token)
+    return TunnelProbe(kind, tunnel, bool(flags & VERIFIED), epoch, token)
 
 
 def is_authentic(data: bytes, key: bytes) -> bool:

@@ -8,7 +8,8 @@ from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.net.crypt.limits import PROBE_BUFFER_BYTES
 
-IP_MTU_DISCOVER, IPV6_MTU_DISCOVER = 10, 23
+IP_MTU_DISCOVER = 10
+IPV6_MTU_DISCOVER = 23
 PMTUDISC_PROBE = 3
 """Ignore the cached path MTU: send a datagram whole or not at all."""
 MAX_DATAGRAM = 65535
@@ -84,7 +85,7 @@ class ProbeSockets:
         """Wait for datagrams and return them; ignore ICMP errors caused by earlier probes."""
         sock = self._sockets[version]
         await trio.lowlevel.wait_readable(sock)
-        found: list[tuple[bytes, IPAddress]] = []
+        datagrams: list[tuple[bytes, IPAddress]] = []
         for _ in range(BURST):
             try:
                 data, source = sock.recvfrom(MAX_DATAGRAM)
@@ -92,5 +93,5 @@ class ProbeSockets:
                 break
             except OSError:
                 continue
-            found.append((data, ip_address(source[0].partition("%")[0])))
-        return found
+            datagrams.append((data, ip_address(source[0].partition("%")[0])))
+        return datagrams

@@ -26,7 +26,9 @@ from math import inf
 from weave.net.crypt import limits
 from weave.net.crypt.probe_messages import TOKEN_BYTES
 
-PROVING, PROVEN, FAILED = "proving", "proven", "failed"
+PROVING = "proving"
+VERIFIED = "proven"
+FAILED = "failed"
 
 NEVER_ANSWERED = "no probe was answered: a firewall or NAT may drop the packets"
 NO_LONGER_ANSWERED = "probes are no longer answered: a firewall or NAT may drop the packets"
@@ -39,7 +41,7 @@ class ProbeRequest:
     """A probe to send."""
 
     token: bytes
-    large: bool
+    is_large: bool
 
 
 class ProbeTimeout:
@@ -50,22 +52,22 @@ class ProbeTimeout:
     """
 
     def __init__(self) -> None:
-        self._slow_s = 0.0
+        self._peak_rtt_s = 0.0
         """The slowest recent round trip, which decays with each new sample."""
 
     @property
-    def wait_s(self) -> float:
+    def timeout_s(self) -> float:
         """Return the time after which a probe counts as lost."""
-        return max(limits.ANSWER_S, min(limits.MAX_ANSWER_S, limits.SLOW_FACTOR * self._slow_s))
+        return max(limits.ANSWER_S, min(limits.MAX_ANSWER_S, limits.SLOW_FACTOR * self._peak_rtt_s))
 
     @property
     def factor(self) -> float:
         """Return the ratio of the current probe timeout to the default probe timeout."""
-        return self.wait_s / limits.ANSWER_S
+        return self.timeout_s / limits.ANSWER_S
 
-    def learn(self, rtt_s: float) -> None:
+    def add_sample(self, rtt_s: float) -> None:
         """Update the timeout from an RTT sample, including samples from late replies."""
-        self._slow_s = max(rtt_s, self._slow_s * limits.SLOW_DECAY)
+        self._peak_rtt_s = max(rtt_s, self._peak_rtt_s * limits.SLOW_DECAY)
 
 
 class TunnelMonitor:
@@ -82,52 +84,53 @@ class TunnelMonitor:
         self._entropy = entropy
         self._slot_s = slot_s
         self._in_flight: dict[bytes, tuple[float, bool]] = {}
-        self._overdue: dict[bytes, tuple[float, bool]] = {}
+        self._overdue_probes: dict[bytes, tuple[float, bool]] = {}
         """Lost probes whose answers may still arrive."""
         self._timeout = ProbeTimeout()
-        self._answered: set[bool] = set()
+        self._answered_sizes: set[bool] = set()
         """The probe sizes (True: large, False: small) that were answered in the current `proving` state."""
-        self._lost = {False: 0, True: 0}
-        self._latest: deque[bool] = deque(maxlen=limits.PROBES_KEPT)
+        self._lost_small = 0
+        self._lost_large = 0
+        self._recent_losses: deque[bool] = deque(maxlen=limits.PROBES_KEPT)
         """For each of the latest small probes, whether it was lost."""
         self._is_lossy = False
         """Whether the tunnel failed because of high packet loss."""
         self._count = 0
         self._next_at = now
-        self._proving_at = now
-        self._until = -inf
+        self._verifying_since = now
+        self._retry_at = -inf
         """When to try a failed tunnel again."""
         self._backoff = limits.FIRST_RETRY_S
         self._failed_at = -inf
-        self._proven_at = inf
-        self._peer_proven_at = -inf
+        self._verified_at = inf
+        self._peer_verified_at = -inf
         self._send_error = ""
         self._suspended = False
-        self.pace = 1.0
+        self.interval_factor = 1.0
         """The probe interval as a multiple of the default interval."""
         self._resume_until = -inf
         """The end of the grace period for unanswered probes after the peer's router comes back up."""
 
     def is_usable(self, now: float) -> bool:
         """Return whether both peers have verified the tunnel with probes."""
-        if self.phase != PROVEN or self._peer_proven_at == -inf:
+        if self.phase != VERIFIED or self._peer_verified_at == -inf:
             return False
-        return self._suspended or now < self._resume_until or now < self._peer_proof_expires_at()
+        return self._suspended or now < self._resume_until or now < self._peer_verification_expires_at()
 
     @property
-    def missed(self) -> int:
+    def consecutive_losses(self) -> int:
         """Return how many of the latest small probes were lost in a row."""
-        return self._lost[False]
+        return self._lost_small
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
         if self._suspended:
             return inf
         if self.phase == FAILED:
-            return self._until
-        lost = min((sent_at for sent_at, _ in self._in_flight.values()), default=inf) + self._timeout.wait_s
-        ends = self._ends_at() if self.phase == PROVING else inf
-        fades = self._peer_proof_expires_at()
+            return self._retry_at
+        lost = min((sent_at for sent_at, _ in self._in_flight.values()), default=inf) + self._timeout.timeout_s
+        ends = self._verification_deadline() if self.phase == PROVING else inf
+        fades = self._peer_verification_expires_at()
         return min(self._next_at, lost, ends, fades if fades > self._next_at else inf)
 
     def tick(self, now: float) -> list[ProbeRequest]:
@@ -136,48 +139,50 @@ class TunnelMonitor:
             return []
         self._skip_stall(now - self.deadline())
         if self.phase == FAILED:
-            if now < self._until:
+            if now < self._retry_at:
                 return []
-            self._prove(now)
+            self._start_verifying(now)
         self._count_lost(now)
-        if self.phase == PROVING and self._ends_at() <= now:
-            self._fail(self._why_unproven(), now)
+        if self.phase == PROVING and self._verification_deadline() <= now:
+            self._fail(self._unverified_reason(), now)
         if self.phase == FAILED or now < self._next_at:
             return []
         return self._request_probes(now)
 
-    def note_answer(self, token: bytes, now: float, *, peer_proven: bool) -> None:
+    def note_answer(self, token: bytes, now: float, *, peer_verified: bool) -> None:
         """Record a probe reply; ignore a reply whose token matches no sent probe."""
-        is_overdue = token in self._overdue
-        sent = (self._overdue if is_overdue else self._in_flight).pop(token, None)
+        is_overdue = token in self._overdue_probes
+        sent = (self._overdue_probes if is_overdue else self._in_flight).pop(token, None)
         if sent is None or now - sent[0] > limits.OVERDUE_S:
             return
         sent_at, large = sent
         self.rtt_s = now - sent_at
-        self._timeout.learn(self.rtt_s)
+        self._timeout.add_sample(self.rtt_s)
         if self.phase == FAILED and not self._is_lossy:
-            self._prove(now)
+            self._start_verifying(now)
         self.loss -= self.loss * limits.LOSS_WEIGHT
         self._send_error = ""
-        self._lost[False] = 0
+        self._lost_small = 0
         if large or now < self._resume_until:
-            self._lost[True] = 0
+            self._lost_large = 0
         self._resume_until = -inf
-        self._note_peer(now, peer_proven=peer_proven)
-        self._answered.add(large)
+        self._note_peer(now, peer_verified=peer_verified)
+        self._answered_sizes.add(large)
         if not large:
-            if is_overdue and True in self._latest:
-                self._latest.remove(True)
-            self._latest.append(False)
-        if self.phase == PROVING and len(self._answered) == 2 and self._is_steady():
-            self.phase, self.reason, self._is_lossy = PROVEN, "", False
-            self._proven_at = self._next_at = now  # notify the peer immediately
+            if is_overdue and True in self._recent_losses:
+                self._recent_losses.remove(True)
+            self._recent_losses.append(False)
+        if self.phase == PROVING and len(self._answered_sizes) == 2 and self._has_acceptable_loss():
+            self.phase = VERIFIED
+            self.reason = ""
+            self._is_lossy = False
+            self._verified_at = self._next_at = now  # notify the peer immediately
 
-    def note_peer_probe(self, now: float, *, peer_proven: bool) -> None:
+    def note_peer_probe(self, now: float, *, peer_verified: bool) -> None:
         """Record a probe from the peer, which shows that the tunnel works in the inbound direction."""
-        self._note_peer(now, peer_proven=peer_proven)
+        self._note_peer(now, peer_verified=peer_verified)
         if self.phase == FAILED and not self._is_lossy and now - self._failed_at >= limits.PROBE_INTERVAL_S:
-            self._prove(now)
+            self._start_verifying(now)
 
     def note_unsent(self, token: bytes, error: str) -> None:
         """Record why a probe could not be sent. The probe counts as lost after the normal timeout."""
@@ -190,19 +195,20 @@ class TunnelMonitor:
             return
         self._suspended = suspended
         self._in_flight.clear()
-        self._overdue.clear()
-        self._latest.clear()
-        self._lost = {False: 0, True: 0}
+        self._overdue_probes.clear()
+        self._recent_losses.clear()
+        self._lost_small = 0
+        self._lost_large = 0
         self._next_at = now
         self._resume_until = -inf if suspended else now + limits.ADOPTED_S
         if self.phase == PROVING:
-            self._proving_at = now
-        if self._peer_proven_at != -inf:
-            self._peer_proven_at = now
+            self._verifying_since = now
+        if self._peer_verified_at != -inf:
+            self._peer_verified_at = now
 
     def probe_soon(self, now: float) -> None:
         """Send the next probe immediately, because the path may have failed."""
-        if self.phase == PROVEN:
+        if self.phase == VERIFIED:
             self._next_at = now
 
     @property
@@ -210,14 +216,14 @@ class TunnelMonitor:
         """Return the ratio of this peer's adaptive probe timeout to the default probe timeout."""
         return self._timeout.factor
 
-    def note_delay(self, slow_s: float) -> None:
+    def note_delay(self, peak_rtt_s: float) -> None:
         """Adapt the probe timeout to the peer's latency, as measured by messages outside the tunnel."""
-        self._timeout.learn(slow_s)
+        self._timeout.add_sample(peak_rtt_s)
 
     def retry(self, now: float) -> None:
         """Start probing a failed tunnel again now, without waiting for the backoff."""
         if self.phase == FAILED:
-            self._prove(now)
+            self._start_verifying(now)
 
     # -- work -----------------------------------------------------------------------------------------------------
 
@@ -226,34 +232,34 @@ class TunnelMonitor:
         if late_s <= limits.STALLED_S:
             return
         self._in_flight = {token: (sent_at + late_s, large) for token, (sent_at, large) in self._in_flight.items()}
-        self._proving_at += late_s
+        self._verifying_since += late_s
         self._resume_until += late_s
-        self._peer_proven_at += late_s
+        self._peer_verified_at += late_s
 
-    def _peer_proof_expires_at(self) -> float:
+    def _peer_verification_expires_at(self) -> float:
         """Return the expiry time of the peer's latest report that it has verified this tunnel."""
-        return self._peer_proven_at + limits.PEER_FRESH_S * max(self.pace, self._timeout.factor)
+        return self._peer_verified_at + limits.PEER_FRESH_S * max(self.interval_factor, self._timeout.factor)
 
-    def _ends_at(self) -> float:
+    def _verification_deadline(self) -> float:
         """Return the time at which the verification of a new tunnel times out."""
         longer_s = limits.PROBES_STEADY * limits.PROVE_INTERVAL_S if self._is_lossy else 0.0
-        return self._proving_at + (limits.PROVE_S + longer_s) * self._timeout.factor
+        return self._verifying_since + (limits.PROVE_S + longer_s) * self._timeout.factor
 
     def _request_probes(self, now: float) -> list[ProbeRequest]:
         self._count += 1
         sizes = [False]
-        if self.phase == PROVING or self._lost[True] or self._count % limits.LARGE_EVERY == 0:
+        if self.phase == PROVING or self._lost_large or self._count % limits.LARGE_EVERY == 0:
             sizes.append(True)
-        is_stale = now - self._peer_proven_at > limits.PEER_FRESH_S * self.pace
-        is_fast = self.phase == PROVING or any(self._lost.values()) or is_stale
+        is_stale = now - self._peer_verified_at > limits.PEER_FRESH_S * self.interval_factor
+        is_fast = self.phase == PROVING or self._lost_small > 0 or self._lost_large > 0 or is_stale
         self._next_at = now + self._fast_interval_s() if is_fast else self._next_slot(now)
         requests = [ProbeRequest(self._entropy(TOKEN_BYTES), large) for large in sizes]
-        self._in_flight |= {request.token: (now, request.large) for request in requests}
+        self._in_flight |= {request.token: (now, request.is_large) for request in requests}
         return requests
 
     def _next_slot(self, now: float) -> float:
         """Return the time of the next periodic probe through a tunnel that is in use."""
-        return (now + limits.PROBE_INTERVAL_S * self.pace) // self._slot_s * self._slot_s
+        return (now + limits.PROBE_INTERVAL_S * self.interval_factor) // self._slot_s * self._slot_s
 
     def _fast_interval_s(self) -> float:
         """Return the short probe interval, which applies while a tunnel is being verified or is losing probes.
@@ -262,68 +268,76 @@ class TunnelMonitor:
         and with the peer's RTT, so that probes do not overload hosts that start at the same time.
         """
         backs_off = self.phase == PROVING and not self._is_lossy
-        doublings = min(self._lost[False], limits.MAX_DOUBLINGS) if backs_off else 0
+        doublings = min(self._lost_small, limits.MAX_DOUBLINGS) if backs_off else 0
         return (
             limits.PROVE_INTERVAL_S
             * (1 << doublings)
-            * max(self._timeout.factor, self.pace / limits.FAST_INTERVAL_RATIO)
+            * max(self._timeout.factor, self.interval_factor / limits.FAST_INTERVAL_RATIO)
         )
 
     def _count_lost(self, now: float) -> None:
-        for token in [token for token, (sent_at, _) in self._overdue.items() if sent_at + limits.OVERDUE_S <= now]:
-            del self._overdue[token]
-        lost = [token for token, (sent_at, _) in self._in_flight.items() if sent_at + self._timeout.wait_s <= now]
+        for token in [
+            token for token, (sent_at, _) in self._overdue_probes.items() if sent_at + limits.OVERDUE_S <= now
+        ]:
+            del self._overdue_probes[token]
+        lost = [token for token, (sent_at, _) in self._in_flight.items() if sent_at + self._timeout.timeout_s <= now]
         for token in lost:
-            self._overdue[token] = self._in_flight.pop(token)
-            _, large = self._overdue[token]
-            self._lost[large] += 1
-            if not large:
-                self._latest.append(True)
+            self._overdue_probes[token] = self._in_flight.pop(token)
+            _, large = self._overdue_probes[token]
+            if large:
+                self._lost_large += 1
+            else:
+                self._lost_small += 1
+                self._recent_losses.append(True)
             self.loss += (1.0 - self.loss) * limits.LOSS_WEIGHT
         if lost:
             self._next_at = min(self._next_at, now + self._fast_interval_s())
-        if self.phase != PROVEN or now < self._resume_until:
+        if self.phase != VERIFIED or now < self._resume_until:
             return
-        if self._lost[False] >= limits.LOST_PROBES:
+        if self._lost_small >= limits.LOST_PROBES:
             self._fail(self._send_error or NO_LONGER_ANSWERED, now)
-        elif self._lost[True] >= limits.LOST_PROBES:
+        elif self._lost_large >= limits.LOST_PROBES:
             self._fail(LARGE_DROPPED, now)
-        elif sum(self._latest) >= limits.MANY_LOST:
-            self._fail(f"{sum(self._latest)} of the latest {len(self._latest)} probes were lost", now)
+        elif sum(self._recent_losses) >= limits.MANY_LOST:
+            self._fail(f"{sum(self._recent_losses)} of the latest {len(self._recent_losses)} probes were lost", now)
 
-    def _is_steady(self) -> bool:
+    def _has_acceptable_loss(self) -> bool:
         """Return whether the tunnel's packet loss is acceptable."""
         return not self._is_lossy or (
-            len(self._latest) >= limits.PROBES_STEADY and sum(self._latest) <= limits.FEW_LOST
+            len(self._recent_losses) >= limits.PROBES_STEADY and sum(self._recent_losses) <= limits.FEW_LOST
         )
 
-    def _why_unproven(self) -> str:
+    def _unverified_reason(self) -> str:
         if self._send_error:
             return self._send_error
-        if self._is_lossy and False in self._latest:
-            return f"{sum(self._latest)} of the latest {len(self._latest)} probes were lost"
-        if not self._answered:
+        if self._is_lossy and False in self._recent_losses:
+            return f"{sum(self._recent_losses)} of the latest {len(self._recent_losses)} probes were lost"
+        if not self._answered_sizes:
             return NEVER_ANSWERED
-        return NO_LONGER_ANSWERED if self._lost[False] > 1 or False not in self._answered else LARGE_DROPPED
+        return NO_LONGER_ANSWERED if self._lost_small > 1 or False not in self._answered_sizes else LARGE_DROPPED
 
     def _fail(self, reason: str, now: float) -> None:
-        if now - self._proven_at >= limits.STEADY_S:
+        if now - self._verified_at >= limits.STEADY_S:
             self._backoff = limits.FIRST_RETRY_S
-        if self.phase == PROVEN:
-            self._is_lossy = sum(self._latest) >= limits.MANY_LOST
-        self.phase, self.reason, self._proven_at = FAILED, reason, inf
+        if self.phase == VERIFIED:
+            self._is_lossy = sum(self._recent_losses) >= limits.MANY_LOST
+        self.phase = FAILED
+        self.reason = reason
+        self._verified_at = inf
         self._in_flight.clear()
-        self._failed_at, self._until = now, now + self._backoff
-        self._peer_proven_at = -inf
+        self._failed_at = now
+        self._retry_at = now + self._backoff
+        self._peer_verified_at = -inf
         self._backoff = min(2 * self._backoff, limits.MAX_RETRY_S)
 
-    def _prove(self, now: float) -> None:
+    def _start_verifying(self, now: float) -> None:
         self.phase = PROVING
-        self._answered.clear()
-        self._latest.clear()
-        self._lost = {False: 0, True: 0}
+        self._answered_sizes.clear()
+        self._recent_losses.clear()
+        self._lost_small = 0
+        self._lost_large = 0
         self._send_error = ""
-        self._next_at = self._proving_at = now
+        self._next_at = self._verifying_since = now
 
-    def _note_peer(self, now: float, *, peer_proven: bool) -> None:
-        self._peer_proven_at = now if peer_proven else -inf
+    def _note_peer(self, now: float, *, peer_verified: bool) -> None:
+        self._peer_verified_at = now if peer_verified else -inf

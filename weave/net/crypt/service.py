@@ -22,7 +22,7 @@ from weave.hooks import Hook
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net.crypt import limits
-from weave.net.crypt.candidates import Claim, KernelAbility, KernelTunnel, claim_of
+from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, tunnel_support_of
 from weave.net.crypt.cleanup import managed_table
 from weave.net.crypt.core import AdoptedState, CryptCore
 from weave.net.crypt.effects import (
@@ -36,10 +36,10 @@ from weave.net.crypt.effects import (
     SendProbe,
     TunnelQuality,
 )
-from weave.net.crypt.key_effects import Party
+from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import AddressPair
 from weave.net.crypt.keys import exchange_psk, wireguard_keys
-from weave.net.crypt.peer import Counterpart, Host
+from weave.net.crypt.peer import LocalHost, RemotePeer
 from weave.net.crypt.probe_sockets import ProbeSockets, source_for
 from weave.net.crypt.ruleset import links_table
 from weave.net.host.namespace import run_in_netns
@@ -48,7 +48,7 @@ from weave.net.ipsec.plan import AssociationId, desired_policies
 from weave.net.model import DatapathConfig
 from weave.net.wireguard.device import WireGuard
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.xfrm import REQID, Acquire, Expired
+from weave.netlink.xfrm import REQID, SaAcquire, SaExpired
 from weave.nft.hooks import LINKS
 from weave.nft.table import Table
 from weave.noise.keys import KeyPair
@@ -67,7 +67,7 @@ class CryptConfig:
     password_keys: tuple[bytes, ...] = field(repr=False)
     segment_mtu: int
     underlay_mtu: int
-    ability: KernelAbility
+    ability: KernelCapabilities
 
     @property
     def wireguard_port(self) -> int:
@@ -80,9 +80,11 @@ class CryptConfig:
         return self.datapath.port + limits.PROBE_PORT_OFFSET
 
     @property
-    def claim(self) -> Claim:
+    def claim(self) -> TunnelSupport:
         """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
-        return claim_of(self.ability, wireguard_keys(self.static.private).public, self.wireguard_port, self.probe_port)
+        return tunnel_support_of(
+            self.ability, wireguard_keys(self.static.private).public, self.wireguard_port, self.probe_port
+        )
 
 
 class SecureLinks:
@@ -105,11 +107,11 @@ class SecureLinks:
         self._ipsec = Ipsec(namespace) if has_esp else None
         self._adopted_inner: dict[bytes, IPAddress] = {}
         """The inner addresses of the WireGuard peers that the previous router process left."""
-        party = Party(
+        party = LocalIdentity(
             config.datapath.peer, config.static, config.incarnation, tuple(map(exchange_psk, config.password_keys))
         )
         self._core = CryptCore(
-            Host(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
+            LocalHost(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
             wireguard_keys(config.static.private),
             self._read_adopted(),
             rng=random.SystemRandom(),
@@ -140,7 +142,7 @@ class SecureLinks:
             yield links
 
     @property
-    def claim(self) -> Claim:
+    def claim(self) -> TunnelSupport:
         """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
         return self._config.claim
 
@@ -153,7 +155,11 @@ class SecureLinks:
         traffic: dict[bytes | AssociationId, tuple[int, int]] = {}
         with suppress(EnvironmentFailure):
             device = None if self._wireguard is None else self._wireguard.read()
-            traffic |= {} if device is None else {peer.public_key: (peer.sent, peer.received) for peer in device.peers}
+            traffic |= (
+                {}
+                if device is None
+                else {peer.public_key: (peer.sent_bytes, peer.received_bytes) for peer in device.peers}
+            )
         with suppress(EnvironmentFailure):
             own = {pair.own for pair in self._core.esp_in_use()}
             traffic |= {
@@ -163,12 +169,12 @@ class SecureLinks:
                 for state in ([] if self._ipsec is None else self._ipsec.associations())
                 if state.reqid == REQID
             }
-        return self._core.measured(traffic)
+        return self._core.qualities(traffic)
 
     def adopted(self) -> frozenset[IPAddress]:
         """Return the VTEPs of all IPsec peers, and of the WireGuard peers that the previous router process left."""
-        kept = self._core.desired_wireguard().kept
-        return frozenset(self._adopted_inner[key] for key in kept) | self._core.protected()
+        kept = self._core.desired_wireguard().preserved_keys
+        return frozenset(self._adopted_inner[key] for key in kept) | self._core.ipsec_addresses()
 
     def address_pair(self, address: IPAddress) -> AddressPair | None:
         """Return the source and destination address of packets to a host; None if there is no route."""
@@ -177,18 +183,23 @@ class SecureLinks:
 
     def accepted(self) -> frozenset[IPAddress]:
         """Return the source IPs from which VXLAN packets are accepted inside an encrypted tunnel."""
-        return frozenset(peer.inner for peer in self._core.desired_wireguard().peers) | self._core.protected()
+        return (
+            frozenset(peer.inner_address for peer in self._core.desired_wireguard().peers)
+            | self._core.ipsec_addresses()
+        )
 
-    def set_peers(self, counterparts: Iterable[Counterpart]) -> None:
+    def set_peers(self, counterparts: Iterable[RemotePeer]) -> None:
         """Set the peers that need encrypted tunnels."""
         self._apply(self._core.set_peers(counterparts, trio.current_time()))
 
-    want, way_to = set_peers, address_pair  # the names in earlier releases
+    # The names in earlier releases.
+    want = set_peers
+    way_to = address_pair
 
     async def reconcile(self, trusted: Iterable[IPAddress]) -> None:
         """Allow plain VXLAN only to the `trusted` addresses; wait until the nftables table is updated."""
         self._trusted = frozenset(trusted)
-        self._apply(self._core.trust(self._trusted, trio.current_time()))
+        self._apply(self._core.set_trusted(self._trusted, trio.current_time()))
         self._update_table()
         await self._table.apply()
 
@@ -207,11 +218,11 @@ class SecureLinks:
 
     def message(self, peer: PeerName, payload: bytes) -> None:
         """Pass a key exchange message from the mesh to the tunnel state machine."""
-        self._apply(self._core.message(peer, payload, trio.current_time()))
+        self._apply(self._core.handle_message(peer, payload, trio.current_time()))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send probes, renew keys and maintain the kernel's state until cancelled."""
-        if self._allowed is None and self._table.kernel.outline(LINKS) is None:
+        if self._allowed is None and self._table.kernel.table_schema(LINKS) is None:
             self._update_table()
         await self._table.apply()  # fail closed: without the table, the router must not start
         async with trio.open_nursery() as nursery:
@@ -231,7 +242,7 @@ class SecureLinks:
     async def _receive(self, version: int) -> None:
         while True:
             for data, source in await self._sockets.receive(version):
-                self._apply(self._core.probe(data, source, trio.current_time()))
+                self._apply(self._core.handle_probe(data, source, trio.current_time()))
 
     async def _run_timers(self) -> None:
         while True:
@@ -244,13 +255,13 @@ class SecureLinks:
         with closing(monitor):
             await listen(monitor, self._on_kernel_event)
 
-    def _on_kernel_event(self, event: Expired | Acquire) -> None:
+    def _on_kernel_event(self, event: SaExpired | SaAcquire) -> None:
         now = trio.current_time()
         match event:
-            case Expired(_, destination, spi, _):
-                self._apply(self._core.expired([(destination, spi)], now))
-            case Acquire(_, destination):
-                self._apply(self._core.association_missing(destination, now))
+            case SaExpired(_, destination, spi, _):
+                self._apply(self._core.handle_expired([(destination, spi)], now))
+            case SaAcquire(_, destination):
+                self._apply(self._core.handle_acquire(destination, now))
 
     async def _check_kernel(self) -> None:
         """Periodically check the kernel's tunnel configuration, and restore any missing parts."""
@@ -259,13 +270,13 @@ class SecureLinks:
             self._reconcile()
             if self._ipsec is not None:
                 try:
-                    missing = self._ipsec.sweep(self._core.association_ids(), self._core.adopted_pairs())
+                    missing = self._ipsec.remove_orphans(self._core.association_ids(), self._core.adopted_pairs())
                 except EnvironmentFailure as exc:
                     log.warning("cannot check the IPsec SAs; retrying", extra=fields(reason=exc))
                     continue
                 if missing:
                     log.warning("IPsec SAs are missing from the kernel; rekeying", extra=fields(count=len(missing)))
-                    self._apply(self._core.expired(missing, trio.current_time()))
+                    self._apply(self._core.handle_expired(missing, trio.current_time()))
 
     # -- effects ----------------------------------------------------------------------------------------------------
 
@@ -283,7 +294,7 @@ class SecureLinks:
                 try:
                     self._ipsec.install(association)
                 except EnvironmentFailure as exc:
-                    self._refuse([peer], KernelTunnel.IPSEC, exc)
+                    self._disable_tunnel([peer], KernelTunnel.IPSEC, exc)
             case RemoveAssociation(association):
                 assert self._ipsec is not None, "there are associations only with ESP"
                 try:
@@ -293,7 +304,7 @@ class SecureLinks:
             case ReconcileKernel():
                 self._reconcile()
             case SendProbe():
-                self._emit(effect)
+                self._send_probe(effect)
             case LinksChanged():
                 self.on_changed()
 
@@ -306,10 +317,10 @@ class SecureLinks:
             try:
                 self._ipsec.reconcile(policies, self._core.adopted_pairs())
             except EnvironmentFailure as exc:
-                self._refuse(self._core.peers_by(KernelTunnel.IPSEC), KernelTunnel.IPSEC, exc)
+                self._disable_tunnel(self._core.peers_using(KernelTunnel.IPSEC), KernelTunnel.IPSEC, exc)
 
     def _update_table(self) -> None:
-        allowed = self._trusted, self._core.protected()
+        allowed = self._trusted, self._core.ipsec_addresses()
         if allowed != self._allowed:
             self._allowed = allowed
             self._table.trigger()
@@ -325,18 +336,18 @@ class SecureLinks:
             try:
                 self._wireguard.reconcile(desired)
             except EnvironmentFailure as exc:
-                self._refuse(self._core.peers_by(KernelTunnel.WIREGUARD), KernelTunnel.WIREGUARD, exc)
+                self._disable_tunnel(self._core.peers_using(KernelTunnel.WIREGUARD), KernelTunnel.WIREGUARD, exc)
 
-    def _refuse(self, peers: Iterable[PeerName], tunnel: KernelTunnel, exc: EnvironmentFailure) -> None:
+    def _disable_tunnel(self, peers: Iterable[PeerName], tunnel: KernelTunnel, exc: EnvironmentFailure) -> None:
         log.warning(
             "cannot configure a WireGuard or IPsec tunnel in the kernel",
             extra=fields(tunnel=tunnel.link_mode, reason=exc),
         )
         now = trio.current_time()
         for peer in peers:
-            self._apply(self._core.refuse(peer, tunnel, str(exc), now))
+            self._apply(self._core.disable_tunnel(peer, tunnel, str(exc), now))
 
-    def _emit(self, probe: SendProbe) -> None:
+    def _send_probe(self, probe: SendProbe) -> None:
         error = self._sockets.send(probe.datagram, probe.address, probe.port)
         if error:
             self._core.note_unsent(probe, error)
@@ -354,7 +365,7 @@ class SecureLinks:
             self._adopted_inner = {
                 peer.public_key: ip_address(network.network_address)
                 for peer in device.peers
-                for network in peer.allowed
+                for network in peer.allowed_ips
             }
         return AdoptedState(frozenset(self._adopted_inner), self._read_adopted_pairs())
 

@@ -27,7 +27,7 @@ class RemoteEndpoint:
     """The addresses that may get packets directly."""
 
     @cached_property
-    def texts(self) -> list[tuple[int, str, str]]:
+    def element_texts(self) -> list[tuple[int, str, str]]:
         """Return the nftables map elements for this remote interface."""
         assert self.endpoint.peer is not None
         return [
@@ -36,7 +36,7 @@ class RemoteEndpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class MapUpdate:
     """An update of the nftables maps: the elements to delete first, and the elements to add afterwards."""
 
     removed: Sequence[Element] = ()
@@ -60,26 +60,29 @@ class DirectContainers:
     def set_endpoints(self, endpoints: Sequence[Endpoint], now: float) -> None:
         """Replace the set of remote endpoints (overlay interfaces on other hosts)."""
         if endpoints is not self._endpoints:
-            self._endpoints, previous = endpoints, self._endpoints_by_id
+            self._endpoints = endpoints
+            previous = self._endpoints_by_id
             self._endpoints_by_id = {
-                id(item): previous.get(id(item)) or RemoteEndpoint(item, now, self._direct(item)) for item in endpoints
+                id(endpoint): previous.get(id(endpoint))
+                or RemoteEndpoint(endpoint, now, self._eligible_addresses(endpoint))
+                for endpoint in endpoints
             }
 
-    def remote(self) -> Iterator[tuple[int, str, str]]:
+    def remote_elements(self) -> Iterator[tuple[int, str, str]]:
         """Yield the nftables map element, in nft syntax, for each remote container IP that uses a direct link."""
-        return (text for item in self._programmed.values() for text in item.texts)
+        return (text for remote in self._programmed.values() for text in remote.element_texts)
 
-    def change(self, usable: Collection[PeerName], local: Mapping[Packed, Mac], now: float) -> Change:
+    def plan_update(self, usable: Collection[PeerName], local: Mapping[Packed, Mac], now: float) -> MapUpdate:
         """Return the nftables map elements to delete and to add, and assume that the caller applies them.
 
         `usable` are the peers with a working direct link. `local` maps the IPs of local containers to their MACs.
         """
         eligible = {
-            key: item
-            for key, item in self._endpoints_by_id.items()
-            if item.endpoint.peer in usable
-            and item.since + ELIGIBLE_AFTER_S <= now
-            and not _has_any(local, item.addresses)
+            key: remote
+            for key, remote in self._endpoints_by_id.items()
+            if remote.endpoint.peer in usable
+            and remote.since + ELIGIBLE_AFTER_S <= now
+            and not _has_any(local, remote.addresses)
         }
         stale = sorted(self._programmed.keys() - eligible.keys())
         new = sorted(eligible.keys() - self._programmed.keys())
@@ -88,29 +91,32 @@ class DirectContainers:
         if local != self.local:
             removed += [local_element(ip, mac) for ip, mac in self.local.items() if local.get(ip) != mac]
             added += [local_element(ip, mac) for ip, mac in local.items() if self.local.get(ip) != mac]
-        self._programmed, self.local = eligible, dict(local)
-        return Change([item._replace(goto=None, value=b"") for item in _in_order(removed)], _in_order(added))
+        self._programmed = eligible
+        self.local = dict(local)
+        return MapUpdate(
+            [element._replace(goto=None, value=b"") for element in _sorted_by_set(removed)], _sorted_by_set(added)
+        )
 
     def next_eligible_at(self, now: float) -> float:
         """Return the next time at which a new remote interface becomes eligible for direct links."""
         return min(
             (
-                item.since + ELIGIBLE_AFTER_S
-                for item in self._endpoints_by_id.values()
-                if now < item.since + ELIGIBLE_AFTER_S
+                remote.since + ELIGIBLE_AFTER_S
+                for remote in self._endpoints_by_id.values()
+                if now < remote.since + ELIGIBLE_AFTER_S
             ),
             default=inf,
         )
 
-    def _direct(self, endpoint: Endpoint) -> tuple[Packed, ...]:
+    def _eligible_addresses(self, endpoint: Endpoint) -> tuple[Packed, ...]:
         """Return the IPs of an endpoint that are eligible for direct links. A host's bridge IPs are never eligible."""
         if endpoint.peer is None or endpoint.mac == naming.bridge_mac(endpoint.peer):
             return ()
         return tuple(
             dict.fromkeys(
-                Packed(item.packed)
-                for item in endpoint.addresses
-                if any(item.ip in network for network in self._networks)
+                Packed(address.packed)
+                for address in endpoint.addresses
+                if any(address.ip in network for network in self._networks)
             )
         )
 
@@ -126,6 +132,6 @@ def _has_any(local: Container[Packed], addresses: Sequence[Packed]) -> bool:
     return any(address in local for address in addresses)
 
 
-def _in_order(items: Collection[Element]) -> list[Element]:
+def _sorted_by_set(items: Collection[Element]) -> list[Element]:
     """Sort nftables set elements, so that the elements of one set are adjacent."""
-    return sorted(items, key=lambda item: (item.name, item.key))
+    return sorted(items, key=lambda element: (element.name, element.key))

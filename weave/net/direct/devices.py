@@ -8,7 +8,7 @@ from pathlib import Path
 
 from weave.errors import EnvironmentFailure
 from weave.net import naming
-from weave.net.bridge.devices import TUNNEL_PORT, find
+from weave.net.bridge.devices import TUNNEL_PORT, find_device
 from weave.net.direct.table import INJECTOR, PORT
 from weave.net.limits import MAX_PACKET
 from weave.net.model import DatapathConfig
@@ -28,9 +28,10 @@ PORT_OPTIONS = {
 }
 
 
-def injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
+def ensure_injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
     """Create or repair the veth pair that injects direct-link packets into the bridge; return `weave-lan`'s index."""
-    port, end = find(netlink, PORT), find(netlink, INJECTOR)
+    port = find_device(netlink, PORT)
+    end = find_device(netlink, INJECTOR)
     if port is not None and end is not None and port.master == bridge and port.is_up and end.is_up:
         return end.index
     remove(netlink)
@@ -49,7 +50,8 @@ def injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
             ],
             f"create {PORT}",
         )
-    port, end = find(netlink, PORT), find(netlink, INJECTOR)
+    port = find_device(netlink, PORT)
+    end = find_device(netlink, INJECTOR)
     if port is None or end is None:
         raise EnvironmentFailure(f"another program removed {PORT} or {INJECTOR} right after its creation")
     netlink.run(
@@ -68,6 +70,6 @@ def injector(netlink: Netlink, config: DatapathConfig, bridge: int) -> int:
 
 def remove(netlink: Netlink) -> None:
     """Remove the veth pair that injects direct-link packets into the bridge, if the pair exists."""
-    found = find(netlink, PORT) or find(netlink, INJECTOR)
-    if found is not None:
-        netlink.run([messages.delete_link(found.index)], f"remove {found.name}")
+    device = find_device(netlink, PORT) or find_device(netlink, INJECTOR)
+    if device is not None:
+        netlink.run([messages.delete_link(device.index)], f"remove {device.name}")

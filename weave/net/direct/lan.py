@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.net.bridge.devices import find
+from weave.net.bridge.devices import find_device
 from weave.net.direct.table import LanRoute
-from weave.net.host.inspection import link_at
+from weave.net.host.inspection import link_by_index
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NUD_FAILED, NUD_INCOMPLETE
@@ -35,22 +35,22 @@ def route_to(netlink: Netlink, address: IPAddress) -> LanRoute | str:
             return f"there is no route to {address}"
         if route.gateway is not None:
             return f"{address} is not on the same LAN: the gateway {route.gateway} is in between"
-        device = link_at(netlink, route.device)
-        found = read_neighbour(netlink.query(messages.get_neighbour(route.device, address), f"look up {address}"))
+        device = link_by_index(netlink, route.device)
+        neighbour = read_neighbour(netlink.query(messages.get_neighbour(route.device, address), f"look up {address}"))
     except NetlinkFailure as exc:
         return f"the MAC of {address} is not known: {exc}"
-    if found is None or not found.mac or found.state & (NUD_FAILED | NUD_INCOMPLETE):
+    if neighbour is None or not neighbour.mac or neighbour.state & (NUD_FAILED | NUD_INCOMPLETE):
         return f"the MAC of {address} is not known yet"
-    return LanRoute(device.name, device.index, route.source, device.mac, found.mac)
+    return LanRoute(device.name, device.index, route.source, device.mac, neighbour.mac)
 
 
 def has_device(netlink: Netlink, route: LanRoute) -> bool:
     """Return whether the device of a route still exists. The kernel rejects rules for a missing device."""
-    device = find(netlink, route.device)
+    device = find_device(netlink, route.device)
     return device is not None and device.index == route.index
 
 
-def why_distrusted(peer: DirectPeer, source: IPAddress) -> str:
+def untrusted_reason(peer: DirectPeer, source: IPAddress) -> str:
     """Return why this host and `peer` do not trust the LAN between them; empty if both hosts trust it.
 
     A host trusts the LAN if one of its `--direct-subnets` contains the underlay addresses of both hosts.

@@ -15,7 +15,7 @@ from struct import Struct
 
 from weave.addresses import IPNetwork, mac_bytes
 from weave.names import PeerName
-from weave.net.vxlan_proof.probe import ANSWER, PROVEN, REQUEST, VxlanProbe
+from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VERIFIED, VxlanProbe
 from weave.system.checksum import with_checksum
 from weave.wire import WireError
 
@@ -24,10 +24,13 @@ ETH_P = {4: 0x0800, 6: 0x86DD}
 DISCARD = 9
 """The UDP port of the discard protocol (RFC 863)."""
 _ETHERNET = Struct(">6s6sH")
-_IPV4, _IPV6 = Struct(">BBHHHBBH4s4s"), Struct(">IHBB16s16s")
+_IPV4 = Struct(">BBHHHBBH4s4s")
+_IPV6 = Struct(">IHBB16s16s")
 _UDP = Struct(">HHHH")
 _BODY = Struct(">BB8s6s")
-_DONT_FRAGMENT, _TTL, _PROTOCOL_UDP = 0x4000, 64, 17
+_DONT_FRAGMENT = 0x4000
+_TTL = 64
+_PROTOCOL_UDP = 17
 _IP_BYTES = {4: _IPV4.size, 6: _IPV6.size}
 _CHECKSUM_AT = {4: 10, 6: 6}
 """The offset of the checksum in the IPv4 header, and in the UDP header over IPv6, which requires a checksum."""
@@ -38,20 +41,20 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, network: IPNet
 
     The source IP is the first address of `network`, and the destination IP is the last address.
     """
-    body = _BODY.pack(probe.kind, PROVEN if probe.proven else 0, probe.token, mac_bytes(source))
+    body = _BODY.pack(probe.kind, VERIFIED if probe.verified else 0, probe.token, mac_bytes(source))
     body = body.ljust(packet - _IP_BYTES[network.version] - _UDP.size, b"\0")
     size = _UDP.size + len(body)
     udp = _UDP.pack(DISCARD, DISCARD, size, 0) + body
     ends = network.network_address.packed, network.broadcast_address.packed
     if network.version == 4:
         header = _IPV4.pack(0x45, 0, _IPV4.size + size, 0, _DONT_FRAGMENT, _TTL, _PROTOCOL_UDP, 0, *ends)
-        packed = with_checksum(header, at=_CHECKSUM_AT[4]) + udp
+        packed = with_checksum(header, offset=_CHECKSUM_AT[4]) + udp
     else:
         pseudo = b"".join(ends) + size.to_bytes(4) + _PROTOCOL_UDP.to_bytes(4)
         padding = b"\0" * (size % 2)
         packed = (
             _IPV6.pack(6 << 28, size, _PROTOCOL_UDP, _TTL, *ends)
-            + with_checksum(udp + padding, at=_CHECKSUM_AT[6], pseudo=pseudo)[:size]
+            + with_checksum(udp + padding, offset=_CHECKSUM_AT[6], pseudo_header=pseudo)[:size]
         )
     return _ETHERNET.pack(mac_bytes(target), mac_bytes(source), ETH_P[network.version]) + packed
 
@@ -66,4 +69,4 @@ def decode(frame: bytes) -> tuple[PeerName, VxlanProbe]:
     kind, flags, token, source = _BODY.unpack_from(frame, start)
     if kind not in (REQUEST, ANSWER):
         raise WireError(f"invalid direct link probe: unknown kind {kind}")
-    return PeerName(source.hex(":")), VxlanProbe(kind, bool(flags & PROVEN), token)
+    return PeerName(source.hex(":")), VxlanProbe(kind, bool(flags & VERIFIED), token)

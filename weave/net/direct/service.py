@@ -18,14 +18,14 @@ from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.names import PeerName
-from weave.net.bridge.devices import find
+from weave.net.bridge.devices import find_device
 from weave.net.direct import devices
 from weave.net.direct.containers import DirectContainers
-from weave.net.direct.lan import DirectPeer, has_device, route_to, why_distrusted
+from weave.net.direct.core import DirectProbeCore, SendDirectProbe
+from weave.net.direct.lan import DirectPeer, has_device, route_to, untrusted_reason
 from weave.net.direct.limits import ACCEPTED_S, DEBOUNCE_S, HANDOVER_S, RENEW_S, ROUTE_AGE_S
 from weave.net.direct.probe import ETH_P, ETHERTYPE
-from weave.net.direct.proof import DirectProof, Send
-from weave.net.direct.table import LEASE, LanRoute, Rules, direct_table, lease
+from weave.net.direct.table import LEASE, DirectRuleInputs, LanRoute, direct_table, lease
 from weave.net.model import DatapathConfig, Endpoint, Mac, Packed
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -52,9 +52,11 @@ class DirectLinks:
         """`networks` are the container IP ranges; `near` is a callback that returns the local containers' IPs."""
         self.on_changed = Hook[[]]()
         """Called when the set of hosts that get packets directly changes, or the reason why one does not."""
-        self._config, self._networks, self._local = config, tuple(networks), near
-        self._proof = DirectProof(config.peer, networks[0], secrets.token_bytes)
-        self._timer = Timer(self._proof.deadline)
+        self._config = config
+        self._networks = tuple(networks)
+        self._local = near
+        self._probe_core = DirectProbeCore(config.peer, networks[0], secrets.token_bytes)
+        self._timer = Timer(self._probe_core.deadline)
         self._peers: Mapping[PeerName, DirectPeer] = {}
         self._containers = DirectContainers(self._networks)
         self._routes: dict[PeerName, LanRoute | str] = {}
@@ -71,12 +73,12 @@ class DirectLinks:
             impact="container traffic uses VXLAN instead of direct links",
         )
         self._table.on_applied.subscribe(self._applied)
-        self._planned: frozenset[PeerName] | None = None
+        self._planned_peers: frozenset[PeerName] | None = None
         """The peers that have a chain in the latest description of the table; None before the first description."""
-        self._routed: frozenset[PeerName] = frozenset()
+        self._routed_peers: frozenset[PeerName] = frozenset()
         """The subset of those peers whose chain is also in the kernel."""
         self._is_stopping = False
-        self._used: frozenset[PeerName] = frozenset()
+        self._direct_peers: frozenset[PeerName] = frozenset()
         """The hosts that get packets directly."""
         self._reported: Mapping[PeerName, str] = {}
         self._sender: socket.socket | None = None
@@ -90,7 +92,8 @@ class DirectLinks:
         """Set the overlay MTU, the remote container interfaces, and the peers that are eligible for direct links."""
         if peers != self._peers:
             self._resolved_at = 0.0
-        self._peers, self._proof.mtu = dict(peers), mtu
+        self._peers = dict(peers)
+        self._probe_core.mtu = mtu
         self._containers.set_endpoints(endpoints, trio.current_time())
         self._probe()
         self._table.trigger()
@@ -101,7 +104,7 @@ class DirectLinks:
 
     def states(self) -> Mapping[PeerName, str]:
         """Return, for each peer, the reason why its direct link is not in use; empty for an active direct link."""
-        return {name: "" if name in self._used else self.why_not(name) for name in self._peers}
+        return {name: "" if name in self._direct_peers else self.why_not(name) for name in self._peers}
 
     def why_not(self, peer: PeerName) -> str:
         """Return the reason why the direct link to a host is not in use. The host need not be a current peer."""
@@ -111,22 +114,24 @@ class DirectLinks:
         if isinstance(route, str):
             return route
         return self.failure or (
-            "its router cannot be reached" if not self._peers[peer].is_reachable else self._proof.why_not(peer)
+            "its router cannot be reached"
+            if not self._peers[peer].is_reachable
+            else self._probe_core.unverified_reason(peer)
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Probe the direct paths and reconcile the nftables rules until cancelled."""
         task_status.started()
-        if self._table.kernel.outline(DIRECT) is not None:
+        if self._table.kernel.table_schema(DIRECT) is not None:
             await trio.sleep(HANDOVER_S)
         with _receiver() as receiver, _sender() as self._sender:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._receive, receiver)
-                nursery.start_soon(self._renew)
+                nursery.start_soon(self._renew_lease)
                 nursery.start_soon(self._table.run)
                 while True:
                     await self._timer.wait()
-                    self._handle(self._proof.tick(trio.current_time()))
+                    self._handle(self._probe_core.tick(trio.current_time()))
 
     async def leave(self) -> None:
         """Fall back to VXLAN at shutdown, because a stopped router cannot detect the failure of a direct link."""
@@ -145,9 +150,9 @@ class DirectLinks:
             except OSError:
                 continue  # an error of a device that went down
             if source[0] == self._config.bridge and source[2] == socket.PACKET_HOST:
-                self._handle(self._proof.frame(frame, trio.current_time()))
+                self._handle(self._probe_core.handle_frame(frame, trio.current_time()))
 
-    def _handle(self, sends: Sequence[Send]) -> None:
+    def _handle(self, sends: Sequence[SendDirectProbe]) -> None:
         """Send probes, and apply the latest probe results to the nftables table."""
         for send in sends:
             peer = self._peers.get(send.peer)
@@ -157,9 +162,9 @@ class DirectLinks:
             try:
                 self._sender.sendto(send.frame, (device, ETH_P[self._networks[0].version]))
             except OSError as exc:
-                self._proof.unsent(send, f"cannot send to {peer.address}: {exc.strerror}")
+                self._probe_core.note_unsent(send, f"cannot send to {peer.address}: {exc.strerror}")
         self._timer.update()
-        if self._proof.usable(trio.current_time()) != self._used:
+        if self._probe_core.usable_peers(trio.current_time()) != self._direct_peers:
             self._update()
         self._report()
 
@@ -168,9 +173,9 @@ class DirectLinks:
         eligible = {
             name
             for name, peer in self._peers.items()
-            if peer.is_reachable and name in self._routed and isinstance(self._routes.get(name), LanRoute)
+            if peer.is_reachable and name in self._routed_peers and isinstance(self._routes.get(name), LanRoute)
         }
-        self._handle(self._proof.set_peers(eligible, trio.current_time()))
+        self._handle(self._probe_core.set_peers(eligible, trio.current_time()))
 
     def _report(self) -> None:
         states = self.states()
@@ -186,25 +191,27 @@ class DirectLinks:
             if now >= self._resolved_at + ROUTE_AGE_S or self.failure is not None:  # a device may have been removed
                 self._resolve_routes(netlink, now)
             routes = {name: route for name, (route, _) in sorted(self._accepted.items())}
-            bridge = find(netlink, self._config.bridge)
+            bridge = find_device(netlink, self._config.bridge)
             if bridge is None:
                 raise EnvironmentFailure(f"the bridge {self._config.bridge} is missing; the router will recreate it")
-            tunnels = [link for version in ETH_P if (link := find(netlink, self._config.tunnels[version])) is not None]
-            rules = Rules(
+            tunnels = [
+                link for version in ETH_P if (link := find_device(netlink, self._config.tunnels[version])) is not None
+            ]
+            rules = DirectRuleInputs(
                 bridge.mac,
                 tuple((link.name, link.index) for link in tunnels),
-                devices.injector(netlink, self._config, bridge.index),
+                devices.ensure_injector(netlink, self._config, bridge.index),
                 self._networks,
                 routes,
             )
-        self._planned = frozenset(routes)
-        self._routed &= self._planned
+        self._planned_peers = frozenset(routes)
+        self._routed_peers &= self._planned_peers
         self._update()
-        return [direct_table(rules, self._containers.local, self._containers.remote())]
+        return [direct_table(rules, self._containers.local, self._containers.remote_elements())]
 
     def _applied(self) -> None:
         now = trio.current_time()
-        self._routed = self._planned or frozenset()
+        self._routed_peers = self._planned_peers or frozenset()
         self._set_lease(lease())
         self._update()
         self._probe()
@@ -216,7 +223,7 @@ class DirectLinks:
         for name, peer in self._peers.items():
             route = route_to(netlink, peer.address)
             if isinstance(route, LanRoute):
-                route = why_distrusted(peer, route.source) or route
+                route = untrusted_reason(peer, route.source) or route
             self._routes[name] = route
             if isinstance(route, LanRoute):
                 self._accepted[name] = route, now + ACCEPTED_S
@@ -229,33 +236,33 @@ class DirectLinks:
 
     def _update(self) -> None:
         """Update the nftables maps of local and remote containers via netlink, which takes under a millisecond."""
-        if self._planned is None:
+        if self._planned_peers is None:
             return
-        self._use(self._proof.usable(trio.current_time()) & self._routed)
-        change = self._containers.change(self._used, self._local(), trio.current_time())
+        self._set_direct_peers(self._probe_core.usable_peers(trio.current_time()) & self._routed_peers)
+        change = self._containers.plan_update(self._direct_peers, self._local(), trio.current_time())
         for changes in (
             *(transaction(removed, ()) for removed in batches(change.removed)),
             *(transaction((), added) for added in batches(change.added)),
         ):
             self._change(changes)
 
-    def _use(self, usable: frozenset[PeerName]) -> None:
+    def _set_direct_peers(self, usable: frozenset[PeerName]) -> None:
         """Record the peers whose direct path is in use. After a path failure, resolve the next-hop MACs again."""
-        for name in sorted(usable ^ self._used):
+        for name in sorted(usable ^ self._direct_peers):
             mode, reason = ("direct", "") if name in usable else ("vxlan", self.why_not(name))
             log.info("link mode changed", extra=fields(peer=name, mode=mode, reason=reason))
-        if self._used - usable:
+        if self._direct_peers - usable:
             self._resolved_at = 0.0
             self._table.trigger()
-        self._used = usable
+        self._direct_peers = usable
 
-    async def _renew(self) -> None:
+    async def _renew_lease(self) -> None:
         while True:
             await sleep_about(RENEW_S)
             if self.failure is None:
                 self._set_lease(lease())
             else:
-                self._routed = frozenset()
+                self._routed_peers = frozenset()
                 self._probe()
             self._report()
 
@@ -265,7 +272,7 @@ class DirectLinks:
         self._change(as_batch([flush_set(NFPROTO_NETDEV, DIRECT.name, LEASE), *additions(elements_)]))
 
     def _change(self, messages: Sequence[Message]) -> None:
-        if self._planned is None:
+        if self._planned_peers is None:
             return
         try:
             self._table.update_elements(messages)

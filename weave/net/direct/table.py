@@ -22,9 +22,10 @@ from weave.net.direct.probe import ETH_P, ETHERTYPE
 from weave.net.model import DIRECT_DEVICE, Mac, Packed
 from weave.netlink.nftables import NFPROTO_NETDEV, Element
 from weave.nft.hooks import DIRECT, quote_interface
-from weave.nft.table import IP, Chain, NftSet, Table, Updates, base_chain, rule
+from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, base_chain, rule
 
-PORT, INJECTOR = DIRECT_DEVICE, "weave-lan"
+PORT = DIRECT_DEVICE
+INJECTOR = "weave-lan"
 """A veth pair: packets sent to the second device arrive at the first device, which is a bridge port."""
 LEASE = "lease"
 _NEIGHBOUR_DISCOVERY = "icmpv6 type { 133, 134, 135, 136, 137 }"
@@ -45,7 +46,7 @@ class LanRoute:
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class DirectRuleInputs:
     """The inputs of the nftables rules for direct links. If any input changes, the whole table is reloaded."""
 
     bridge_mac: str
@@ -58,13 +59,15 @@ class Rules:
     routes: Mapping[PeerName, LanRoute]
 
 
-def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tuple[int, str, str]]) -> Table:
+def direct_table(
+    inputs: DirectRuleInputs, local: Mapping[Packed, Mac], remote: Iterable[tuple[int, str, str]]
+) -> Table:
     """Return the nftables table for direct links between these local and remote containers.
 
     The kernel binds rules and hooks to ifindexes. The rule comments contain the ifindexes, so the table changes and is
     reloaded when a device is recreated.
     """
-    sets = [NftSet(LEASE, f"type ether_type; flags timeout; timeout {LEASE_S}s;", updates=Updates.DYNAMIC)]
+    sets = [NftSet(LEASE, f"type ether_type; flags timeout; timeout {LEASE_S}s;", update_method=UpdateMethod.DYNAMIC)]
     targets = {(version, key): element for version, key, element in remote}
     for version in IP:
         sets += [
@@ -72,7 +75,7 @@ def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tup
                 f"remote{version}",
                 f"type ether_addr . ipv{version}_addr : verdict;",
                 frozenset(element for (family, _), element in targets.items() if family == version),
-                Updates.NETLINK,
+                UpdateMethod.NETLINK,
             ),
             NftSet(
                 f"local{version}",
@@ -82,7 +85,7 @@ def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tup
                     for address, mac in local.items()
                     if _version(address) == version
                 ),
-                Updates.NETLINK,
+                UpdateMethod.NETLINK,
             ),
         ]
     chains = [
@@ -96,12 +99,14 @@ def direct_table(rules: Rules, local: Mapping[Packed, Mac], remote: Iterable[tup
                 )
             ],
         )
-        for peer, route in sorted(rules.routes.items())
+        for peer, route in sorted(inputs.routes.items())
     ]
-    if rules.routes:
+    if inputs.routes:
         chains += [
-            base_chain(DIRECT, "to_lan", _to_lan(rules), [name for name, _ in rules.tunnels]),
-            base_chain(DIRECT, "from_lan", _from_lan(rules), sorted({route.device for route in rules.routes.values()})),
+            base_chain(DIRECT, "to_lan", _to_lan(inputs), [name for name, _ in inputs.tunnels]),
+            base_chain(
+                DIRECT, "from_lan", _from_lan(inputs), sorted({route.device for route in inputs.routes.values()})
+            ),
         ]
     return Table(DIRECT, sets, chains)
 
@@ -139,27 +144,27 @@ def _chain(peer: PeerName) -> str:
     return f"to-{peer.replace(':', '')}"
 
 
-def _to_lan(rules: Rules) -> Iterator[str]:
+def _to_lan(inputs: DirectRuleInputs) -> Iterator[str]:
     """Yield the egress rules that redirect packets from the VXLAN devices to the LAN."""
-    targets = ", ".join(f"{peer} : goto {_chain(peer)}" for peer in sorted(rules.routes))
-    indexes = " ".join(str(index) for index in (*(index for _, index in rules.tunnels), rules.injector))
-    yield rule(f"{_is_probe(rules.networks[0])} ether daddr vmap {{ {targets} }}", f"probes; ifindex {indexes}")
+    targets = ", ".join(f"{peer} : goto {_chain(peer)}" for peer in sorted(inputs.routes))
+    indexes = " ".join(str(index) for index in (*(index for _, index in inputs.tunnels), inputs.injector))
+    yield rule(f"{_is_probe(inputs.networks[0])} ether daddr vmap {{ {targets} }}", f"probes; ifindex {indexes}")
     yield f"meta protocol != @{LEASE} accept"
     yield f"{_NEIGHBOUR_DISCOVERY} accept"
-    for network in rules.networks:
+    for network in inputs.networks:
         family = IP[network.version]
         yield f"{family} saddr {network} ether daddr . {family} daddr vmap @remote{network.version}"
 
 
-def _from_lan(rules: Rules) -> Iterator[str]:
+def _from_lan(inputs: DirectRuleInputs) -> Iterator[str]:
     """Yield the NIC ingress rules that redirect direct-link packets from peers into the bridge."""
-    peers = ", ".join(sorted({f"{quote_interface(item.device)} . {item.mac}" for item in rules.routes.values()}))
+    peers = ", ".join(sorted({f"{quote_interface(route.device)} . {route.mac}" for route in inputs.routes.values()}))
     yield f"iifname . ether saddr != {{ {peers} }} accept"
     yield (
-        f"{_is_probe(rules.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {rules.bridge_mac} "
+        f"{_is_probe(inputs.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {inputs.bridge_mac} "
         f'fwd to "{INJECTOR}"'
     )
-    for network in rules.networks:
+    for network in inputs.networks:
         family = IP[network.version]
         between = f"{family} saddr {network} {family} daddr {network}"
         yield f'{between} ether daddr set {family} daddr map @local{network.version} fwd to "{INJECTOR}"'

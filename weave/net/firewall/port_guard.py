@@ -21,9 +21,13 @@ from weave.net.model import Attachment, Mac, Packed
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
 from weave.nft.hooks import PORTS, TUNNELS
-from weave.nft.table import Chain, NftSet, Table, Updates, base_chain, rule
+from weave.nft.table import Chain, NftSet, Table, UpdateMethod, base_chain, rule
 
-SENDERS4, MACS, SOURCES4, SOURCES6, TARGETS6 = "senders4", "macs", "sources4", "sources6", "targets6"
+SENDERS4 = "senders4"
+MACS = "macs"
+SOURCES4 = "sources4"
+SOURCES6 = "sources6"
+TARGETS6 = "targets6"
 GUARD = "guard"
 _IPV4_BYTES = 4
 _NAME_BYTES = 16
@@ -33,7 +37,8 @@ _MAC_PADDING = bytes(2)
 _TAGS = "{ 0x8100, 0x88a8 }"
 """802.1Q and 802.1ad. A receiving kernel strips a tag of VLAN 0 and processes the inner packet. It supports no other
 tags."""
-_ICMPV6, _ADVERTISEMENT = 58, 136
+_ICMPV6 = 58
+_ADVERTISEMENT = 136
 """Numbers, because `nft` looks up the names in /etc/protocols, which a container image may lack."""
 
 _RULES = (
@@ -92,7 +97,7 @@ def port_of(attachment: Attachment) -> GuardedPort:
     return GuardedPort(
         attachment.host_interface,
         Mac(mac_bytes(attachment.mac)),
-        frozenset(Packed(item.packed) for item in attachment.addresses),
+        frozenset(Packed(address.packed) for address in attachment.addresses),
     )
 
 
@@ -103,43 +108,43 @@ def elements(port: GuardedPort) -> list[Element]:
     four = [address for address in packed if len(address) == _IPV4_BYTES]
     six = [address for address in packed if len(address) != _IPV4_BYTES]
     mac = port.mac + _MAC_PADDING
-    found = [_element(MACS, name + mac)]
-    found += [_element(SENDERS4, name + mac + address) for address in four]
-    found += [_element(SOURCES4, name + address) for address in four]
-    return found + [_element(kind, name + address) for kind in (SOURCES6, TARGETS6) for address in six]
+    allowed = [_element(MACS, name + mac)]
+    allowed += [_element(SENDERS4, name + mac + address) for address in four]
+    allowed += [_element(SOURCES4, name + address) for address in four]
+    return allowed + [_element(kind, name + address) for kind in (SOURCES6, TARGETS6) for address in six]
 
 
 def _element(name: str, key: bytes) -> Element:
     return Element(NFPROTO_BRIDGE, PORTS.name, name, key)
 
 
-def checks_targets(version: str) -> bool:
+def can_match_nd_target(version: str) -> bool:
     """Return whether this `nft` version can match the target address of a neighbour advertisement."""
-    found = re.search(r"v(\d+)\.(\d+)\.(\d+)", version)
-    return found is None or tuple(map(int, found.groups())) >= _RAW_SETS_VERSION
+    match = re.search(r"v(\d+)\.(\d+)\.(\d+)", version)
+    return match is None or tuple(map(int, match.groups())) >= _RAW_SETS_VERSION
 
 
-def port_table(ports: Iterable[GuardedPort], *, targets: bool = True) -> Table:
+def port_table(ports: Iterable[GuardedPort], *, match_nd_target: bool = True) -> Table:
     """Return the anti-spoofing table for these bridge ports.
 
-    With `targets`, the table also checks the target address of IPv6 neighbour advertisements.
+    With `match_nd_target`, the table also checks the target address of IPv6 neighbour advertisements.
     """
     members: dict[str, set[str]] = {name: set() for name in _TYPES}
     for element in (element for port in ports for element in elements(port)):
         port_name, value = _parts(element)
-        if element.name == TARGETS6 and targets:
+        if element.name == TARGETS6 and match_nd_target:
             value = hex(int.from_bytes(element.key[_NAME_BYTES:]))
         members[element.name].add(f'"{port_name}" . {value}')
     sets = [
         NftSet(
             name,
-            "typeof iifname . @th,64,128;" if name == TARGETS6 and targets else f"type ifname . {kind};",
+            "typeof iifname . @th,64,128;" if name == TARGETS6 and match_nd_target else f"type ifname . {kind};",
             frozenset(members[name]),
-            Updates.NETLINK,
+            UpdateMethod.NETLINK,
         )
         for name, kind in _TYPES.items()
     ]
-    advertised = [rule(text, comment) for comment, text in (_ADVERTISED if targets else _UNCHECKED)]
+    advertised = [rule(text, comment) for comment, text in (_ADVERTISED if match_nd_target else _UNCHECKED)]
     return Table(
         PORTS,
         sets,
@@ -148,8 +153,10 @@ def port_table(ports: Iterable[GuardedPort], *, targets: bool = True) -> Table:
 
 
 def _parts(element: Element) -> tuple[str, str]:
-    port, rest = element.key[:_NAME_BYTES].rstrip(b"\0").decode(), element.key[_NAME_BYTES:]
+    port = element.key[:_NAME_BYTES].rstrip(b"\0").decode()
+    rest = element.key[_NAME_BYTES:]
     if element.name not in (MACS, SENDERS4):
         return port, str(ip_address(rest))
-    mac, address = rest[:6].hex(":"), rest[6 + len(_MAC_PADDING) :]
+    mac = rest[:6].hex(":")
+    address = rest[6 + len(_MAC_PADDING) :]
     return port, f"{mac} . {ip_address(address)}" if address else mac

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from weave.addresses import IPInterface
 from weave.logs import fields
-from weave.net.firewall.port_guard import GuardedPort, checks_targets, elements, port_table
+from weave.net.firewall.port_guard import GuardedPort, can_match_nd_target, elements, port_table
 from weave.net.model import Packed
 from weave.netlink.nftables import transaction
 from weave.nft import runner as nft
@@ -35,13 +35,13 @@ class PortGuard:
         )
         self._enabled = enabled
         self._ports: dict[str, GuardedPort] = {}
-        self._checks_targets = True
+        self._can_match_nd_target = True
 
     async def start(self, ports: Iterable[GuardedPort]) -> None:
         """Load the anti-spoofing table, with entries for the bridge ports that already exist."""
         self._ports = {port.name: port for port in ports}
-        if self._enabled and not checks_targets(version := await nft.version()):
-            self._checks_targets = False
+        if self._enabled and not can_match_nd_target(version := await nft.version()):
+            self._can_match_nd_target = False
             log.warning(
                 "nft is too old to block spoofed IPv6 neighbour advertisements; install 1.0.3 or newer",
                 extra=fields(nft=version),
@@ -53,7 +53,7 @@ class PortGuard:
         self._enabled = False
         await self.table.apply()
 
-    def admit(self, port: GuardedPort) -> None:
+    def allow(self, port: GuardedPort) -> None:
         """Add source IPs to a port's anti-spoofing entries. If the port's MAC changed, replace the entries."""
         known = self._ports.get(port.name)
         if known is not None and known.mac == port.mac:
@@ -61,11 +61,11 @@ class PortGuard:
         self._set(port.name, port)
 
     @contextmanager
-    def admitting(self, port: GuardedPort) -> Iterator[None]:
+    def allowing(self, port: GuardedPort) -> Iterator[None]:
         """Allow a port's source addresses. If the `with` block fails, roll back the entries of a new port or MAC."""
         before = self._ports.get(port.name)
         try:
-            self.admit(port)
+            self.allow(port)
             yield
         except BaseException:
             if before is None or before.mac != port.mac:
@@ -80,7 +80,7 @@ class PortGuard:
                 name,
                 None
                 if addresses is None
-                else replace(known, addresses=known.addresses - {Packed(item.packed) for item in addresses}),
+                else replace(known, addresses=known.addresses - {Packed(address.packed) for address in addresses}),
             )
 
     def _set(self, name: str, port: GuardedPort | None) -> None:
@@ -88,10 +88,14 @@ class PortGuard:
         if port is not None:
             self._ports[name] = port
         if self._enabled and port != before:
-            old, new = elements(before) if before else [], elements(port) if port else []
+            old = elements(before) if before else []
+            new = elements(port) if port else []
             self.table.update_elements(
-                transaction([item for item in old if item not in new], [item for item in new if item not in old])
+                transaction(
+                    [element for element in old if element not in new],
+                    [element for element in new if element not in old],
+                )
             )
 
     def _desired(self) -> list[Table]:
-        return [port_table(self._ports.values(), targets=self._checks_targets)] if self._enabled else []
+        return [port_table(self._ports.values(), match_nd_target=self._can_match_nd_target)] if self._enabled else []

@@ -23,7 +23,8 @@ from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.nft.hooks import GUARD, NAT
 from weave.nft.table import IP, MASQUERADE, Chain, Table, address_list, address_sets, base_chain, rule
 
-VTEPS, LOCAL = "vteps", "local"
+VTEPS = "vteps"
+LOCAL = "local"
 MASQUERADE_COMMENT = "masquerade"
 """The first word in the comment of a masquerading rule. The next router process reads the subnet from the comment."""
 SOURCE_CHAIN = "source_nat"
@@ -150,9 +151,11 @@ def nat_table(
     Containers of other clusters are not external hosts, and always keep their source. With `local`, packets to other
     clusters are SNATed to their own source IP too.
     """
-    masquerading, identity_snat = [], []
+    masquerading = []
+    identity_snat = []
     for subnet in _sorted(subnets):
-        ip, comment = IP[subnet.version], f"{MASQUERADE_COMMENT} {subnet}"
+        ip = IP[subnet.version]
+        comment = f"{MASQUERADE_COMMENT} {subnet}"
         masquerading += [
             rule(f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {MASQUERADE}', f"{comment} in"),
             rule(f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out"),
@@ -195,14 +198,14 @@ def nat_table(
     )
 
 
-def masqueraded(comments: Iterable[str]) -> frozenset[IPNetwork]:
+def masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:
     """Return the subnets that a table masquerades, from the comments of its rules."""
-    found = set()
+    subnets = set()
     for first, *rest in (comment.split(" ") for comment in comments):
         if first == MASQUERADE_COMMENT and rest:
             with suppress(ValueError):  # the rule of another program
-                found.add(ip_network(rest[0]))
-    return frozenset(found)
+                subnets.add(ip_network(rest[0]))
+    return frozenset(subnets)
 
 
 def _sorted(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:

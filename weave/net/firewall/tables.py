@@ -4,7 +4,7 @@ from functools import partial
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.net import naming
-from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, masqueraded, nat_table
+from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, masqueraded_subnets, nat_table
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
 from weave.nft.hooks import GUARD, NAT, TableName
@@ -42,8 +42,8 @@ class Firewall:
         """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
         kernel = self.table.kernel
         self.vteps = self._addresses(GUARD, VTEPS)
-        self.masqueraded = masqueraded(rule.comment for rule in kernel.rules(NAT))
-        nat = kernel.outline(NAT)
+        self.masqueraded = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
+        nat = kernel.table_schema(NAT)
         self.local = self._addresses(NAT, LOCAL) if nat is not None and nat.sets else None
 
     async def wipe(self) -> None:

@@ -38,24 +38,26 @@ class HostEnd:
 
 def host_ends(netlink: Netlink) -> list[HostEnd]:
     """Return all host-side veths, including those detached from the bridge, sorted by container and interface."""
-    found = []
+    ends = []
     for link in links(netlink):
         owner = naming.owner_of(link.name, link.alias) if link.kind == "veth" else None
         if owner is not None:
-            found.append(HostEnd(*owner, link))
-    return sorted(found, key=lambda end: (end.container, end.interface))
+            ends.append(HostEnd(*owner, link))
+    return sorted(ends, key=lambda end: (end.container, end.interface))
 
 
-def read_attachment(netlink: Netlink, end: HostEnd) -> Attachment | None:
+def read_attachment(netlink: Netlink, host_end: HostEnd) -> Attachment | None:
     """Return the container end of a veth pair; None if its namespace is being removed or cannot be identified."""
-    if end.link.peer_namespace is None:
+    if host_end.link.peer_namespace is None:
         return None
     try:
-        device = link_at(netlink, end.link.peer, end.link.peer_namespace)
-        found = interface_addresses(netlink, end.link.peer, end.link.peer_namespace)
+        device = link_by_index(netlink, host_end.link.peer, host_end.link.peer_namespace)
+        assigned = interface_addresses(netlink, host_end.link.peer, host_end.link.peer_namespace)
     except NetlinkFailure:
         return None
-    return Attachment(end.container, end.interface, device.mac, in_order(found), device.mtu, end.link.name)
+    return Attachment(
+        host_end.container, host_end.interface, device.mac, in_order(assigned), device.mtu, host_end.link.name
+    )
 
 
 def find_namespace(netlink: Netlink, nsid: int) -> Path | None:
@@ -79,9 +81,9 @@ def namespaces(netlink: Netlink) -> Iterator[tuple[int | None, Path]]:
         yield read_namespace_id(answer), path
 
 
-def link_at(netlink: Netlink, index: int, where: int | None = None) -> NetworkDevice:
-    """Return the device with this index. `where` is a namespace's nsid; the default is the current namespace."""
-    return read_link(netlink.query(messages.get_link_at(index, where), "look up a device"))
+def link_by_index(netlink: Netlink, index: int, nsid: int | None = None) -> NetworkDevice:
+    """Return the device with this index. `nsid` is a namespace's nsid; the default is the current namespace."""
+    return read_link(netlink.query(messages.get_link_by_index(index, nsid), "look up a device"))
 
 
 def links(netlink: Netlink) -> list[NetworkDevice]:
@@ -89,19 +91,19 @@ def links(netlink: Netlink) -> list[NetworkDevice]:
     return [read_link(body) for body in netlink.dump(messages.dump_links(), "list devices")]
 
 
-def addresses(netlink: Netlink, index: int = 0, where: int | None = None) -> list[Address]:
+def addresses(netlink: Netlink, index: int = 0, nsid: int | None = None) -> list[Address]:
     """Return the IPs of the device with the ifindex `index`, or by default of all devices.
 
-    `where` is the nsid of the namespace to read; the default is the current namespace. The result omits weave's VIPs,
+    `nsid` is the nsid of the namespace to read; the default is the current namespace. The result omits weave's VIPs,
     and the expiring loopback address that makes the kernel delete the VIP routes unless the router renews it.
     """
-    bodies = netlink.dump(messages.dump_addresses(index, where), "list addresses")
-    return [item for item in map(read_address, bodies) if item is not None and not item.is_vip]
+    bodies = netlink.dump(messages.dump_addresses(index, nsid), "list addresses")
+    return [address for address in map(read_address, bodies) if address is not None and not address.is_vip]
 
 
-def interface_addresses(netlink: Netlink, index: int, where: int | None = None) -> list[IPInterface]:
+def interface_addresses(netlink: Netlink, index: int, nsid: int | None = None) -> list[IPInterface]:
     """Return the addresses of one device, without link-local ones."""
-    return [item.interface for item in addresses(netlink, index, where) if not item.interface.ip.is_link_local]
+    return [address.interface for address in addresses(netlink, index, nsid) if not address.interface.ip.is_link_local]
 
 
 def underlay_addresses(
@@ -131,28 +133,28 @@ def segment_mtu(netlink: Netlink, config: DatapathConfig) -> int:
         _routes(netlink),
         config.devices,
         advertised=config.advertise,
-        sealing=config.sealing,
+        encryption_overhead=config.sealing,
     )
 
 
-def underlay_mtu(netlink: Netlink, own: Collection[str]) -> int:
+def underlay_mtu(netlink: Netlink, own_devices: Collection[str]) -> int:
     """Return the lowest MTU of the uplinks."""
-    return uplink.underlay_mtu(links(netlink), addresses(netlink), _routes(netlink), own)
+    return uplink.underlay_mtu(links(netlink), addresses(netlink), _routes(netlink), own_devices)
 
 
-def largest_payload(netlink: Netlink, own: Collection[str]) -> int:
+def largest_payload(netlink: Netlink, own_devices: Collection[str]) -> int:
     """Return the size of the largest UDP payload that leaves this host without fragmentation."""
-    return underlay_mtu(netlink, own) - limits.UDP_OVERHEAD
+    return underlay_mtu(netlink, own_devices) - limits.UDP_OVERHEAD
 
 
-def routes_into(netlink: Netlink, network: IPNetwork, own: str) -> list[ForeignRoute]:
+def routes_into(netlink: Netlink, network: IPNetwork, bridge: str) -> list[ForeignRoute]:
     """Return the host's routes that overlap a network, except the default route and the routes of weave's bridge."""
-    found = {
+    overlapping = {
         (route.destination, route.device)
         for route in _main_routes(netlink, network.version)
         if route.destination.prefixlen and route.destination.overlaps(network)
     }
-    if not found:
+    if not overlapping:
         return []
     names = {link.index: link.name for link in links(netlink)}
     assigned = addresses(netlink)
@@ -160,43 +162,43 @@ def routes_into(netlink: Netlink, network: IPNetwork, own: str) -> list[ForeignR
         ForeignRoute(
             destination,
             names.get(device, "another device"),
-            tuple(item.interface.ip for item in assigned if item.index == device),
+            tuple(address.interface.ip for address in assigned if address.index == device),
         )
-        for destination, device in sorted(found, key=str)
-        if names.get(device) != own
+        for destination, device in sorted(overlapping, key=str)
+        if names.get(device) != bridge
     ]
 
 
-def host_addresses(netlink: Netlink, own: Collection[str]) -> dict[IPAddress, str]:
+def host_addresses(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAddress, str]:
     """Return the host's addresses with their device names, except the addresses on weave's devices."""
     names = {link.index: link.name for link in links(netlink)}
     return {
-        item.interface.ip: names[item.index]
-        for item in addresses(netlink)
-        if item.index in names and names[item.index] not in own
+        address.interface.ip: names[address.index]
+        for address in addresses(netlink)
+        if address.index in names and names[address.index] not in own_devices
     }
 
 
-def addresses_by_stability(netlink: Netlink, own: Collection[str]) -> dict[IPAddress, str]:
+def addresses_by_stability(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAddress, str]:
     """Return the host's addresses that have passed duplicate address detection, the most stable first.
 
     The order is: static, then SLAAC or DHCP, then temporary (secondary in IPv4), then deprecated addresses. Ties are
     sorted by address, because the kernel's order changes when an address is added again.
     """
 
-    def rank(item: Address) -> tuple[int, int, bool, bytes]:
+    def rank(address: Address) -> tuple[int, int, bool, bytes]:
         return (
-            item.flags & IFA_F_DEPRECATED,
-            item.flags & IFA_F_TEMPORARY,
-            not item.flags & IFA_F_PERMANENT,
-            item.interface.ip.packed,
+            address.flags & IFA_F_DEPRECATED,
+            address.flags & IFA_F_TEMPORARY,
+            not address.flags & IFA_F_PERMANENT,
+            address.interface.ip.packed,
         )
 
-    devices = host_addresses(netlink, own)
+    devices = host_addresses(netlink, own_devices)
     return {
-        item.interface.ip: devices[item.interface.ip]
-        for item in sorted(addresses(netlink), key=rank)
-        if item.interface.ip in devices and not item.flags & IFA_F_TENTATIVE
+        address.interface.ip: devices[address.interface.ip]
+        for address in sorted(addresses(netlink), key=rank)
+        if address.interface.ip in devices and not address.flags & IFA_F_TENTATIVE
     }
 
 

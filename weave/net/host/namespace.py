@@ -40,9 +40,9 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 @contextmanager
-def namespace(where: Path | int) -> Iterator[int]:
+def namespace(path_or_pid: Path | int) -> Iterator[int]:
     """Open a network namespace, given by a path or by the id of a process in it."""
-    path = Path(f"/proc/{where}/ns/net") if isinstance(where, int) else where
+    path = Path(f"/proc/{path_or_pid}/ns/net") if isinstance(path_or_pid, int) else path_or_pid
     descriptor = open_namespace(path)
     try:
         yield descriptor
@@ -86,7 +86,7 @@ def run_in_netns(descriptor: int | None, job: Callable[[], T]) -> T:
     return _on_own_thread(lambda: _enter_and_run(descriptor, job))
 
 
-async def run_there_async(descriptor: int | None, job: Callable[[ExitStack], T]) -> T:
+async def run_in_netns_async(descriptor: int | None, job: Callable[[ExitStack], T]) -> T:
     """Run a blocking job on a new thread in a network namespace (None: the process's namespace); await the result.
 
     Cancellation is delayed until the job ends, so that the caller knows what to roll back. The job receives an
@@ -115,20 +115,20 @@ async def run_in_each(descriptors: Sequence[int], job: Callable[[int, ExitStack]
     after this function returns.
     """
 
-    def visit_all(later: ExitStack) -> list[T | WeaveError]:
+    def visit_all(deferred: ExitStack) -> list[T | WeaveError]:
         results: list[T | WeaveError] = []
         for index, descriptor in enumerate(descriptors):
             try:
-                results.append(_enter_and_run(descriptor, partial(job, index, later)))
+                results.append(_enter_and_run(descriptor, partial(job, index, deferred)))
             except WeaveError as exc:
                 results.append(exc)
         return results
 
-    return await run_there_async(None, visit_all)
+    return await run_in_netns_async(None, visit_all)
 
 
-def visit(descriptor: int, home: int, job: Callable[[ExitStack], T]) -> T:
-    """Run a very short job in a network namespace on the calling thread, then switch back to `home`.
+def run_inline_in_netns(descriptor: int, original_namespace: int, job: Callable[[ExitStack], T]) -> T:
+    """Run a very short job in a network namespace on the calling thread, then switch back to `original_namespace`.
 
     This avoids waiting for a new thread, which would take as long as the job itself. Cleanup callbacks that the job
     adds to its `ExitStack` still run on another thread.
@@ -137,7 +137,7 @@ def visit(descriptor: int, home: int, job: Callable[[ExitStack], T]) -> T:
     try:
         return _enter_and_run(descriptor, partial(job, later))
     finally:
-        _return(home)
+        _restore_namespace(original_namespace)
         try:
             _thread.start_new_thread(later.close, ())
         except RuntimeError:  # no more threads: clean up here, although that takes longer
@@ -170,9 +170,9 @@ def _enter_and_run(descriptor: int | None, job: Callable[[], T]) -> T:
     return job()
 
 
-def _return(home: int) -> None:
+def _restore_namespace(original_namespace: int) -> None:
     """Switch the thread back to its original namespace. Exit on failure, to avoid misconfiguring a container."""
-    if _libc.setns(home, CLONE_NEWNET):
+    if _libc.setns(original_namespace, CLONE_NEWNET):
         log.critical(
             "cannot leave a container's network namespace", extra=fields(reason=os.strerror(ctypes.get_errno()))
         )
@@ -185,10 +185,10 @@ def _unshare_and_open() -> int:
     return os.open(OWN, os.O_RDONLY | os.O_CLOEXEC)
 
 
-def _failure(what: str) -> EnvironmentFailure:
+def _failure(subject: str) -> EnvironmentFailure:
     code = ctypes.get_errno()
     if code in EXHAUSTION_ERRNOS:
-        return OutOfResources(f"cannot {what}: {os.strerror(code)}")
+        return OutOfResources(f"cannot {subject}: {os.strerror(code)}")
     return EnvironmentFailure(
-        f"cannot {what}: {os.strerror(code)}; run the router as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
+        f"cannot {subject}: {os.strerror(code)}; run the router as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
     )

@@ -17,14 +17,14 @@ def has_ipv6() -> bool:
     return (_NET / "ipv6").is_dir()
 
 
-def can_ipv6(interface: str) -> bool:
+def supports_ipv6(interface: str) -> bool:
     """Return whether an interface can have IPv6: the kernel disables it if the MTU is below 1280."""
     return (_NET / "ipv6/conf" / interface).is_dir()
 
 
 def is_ipv6_enabled(interface: str) -> bool:
     """Return whether IPv6 is enabled on an interface."""
-    return can_ipv6(interface) and (_NET / "ipv6/conf" / interface / "disable_ipv6").read_text().strip() == "0"
+    return supports_ipv6(interface) and (_NET / "ipv6/conf" / interface / "disable_ipv6").read_text().strip() == "0"
 
 
 def prepare_container(interface: str, *, ipv6: bool) -> None:
@@ -51,7 +51,7 @@ def prepare(interface: str, *, ipv6: bool) -> bool:
     `ipv6` enables IPv6 even if the host's settings disable it for new interfaces.
     """
     _write(f"ipv4/conf/{interface}/promote_secondaries", 1)
-    if not can_ipv6(interface):
+    if not supports_ipv6(interface):
         return False
     _write(f"ipv6/conf/{interface}/accept_ra", 0)
     if ipv6:
@@ -72,7 +72,7 @@ def route_localnet(interface: str, *, enabled: bool) -> None:
     _write(f"ipv4/conf/{interface}/route_localnet", int(enabled))
 
 
-def forwards(version: int) -> bool:
+def is_forwarding(version: int) -> bool:
     """Return whether the host forwards packets of an address family."""
     name = "ipv4/ip_forward" if version == 4 else "ipv6/conf/all/forwarding"
     try:

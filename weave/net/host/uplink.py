@@ -18,7 +18,7 @@ def underlay_addresses(
     links: Sequence[NetworkDevice],
     addresses: Iterable[Address],
     routes: Iterable[KernelRoute],
-    own: Collection[str],
+    own_devices: Collection[str],
     confirmed: Collection[IPAddress] = (),
 ) -> tuple[IPAddress, ...]:
     """Return the addresses at which other hosts may reach this host.
@@ -26,51 +26,58 @@ def underlay_addresses(
     The `confirmed` addresses, which peers have seen as this host's source IPs, come first. The addresses of devices
     with a default route come next.
     """
-    uplinks = _uplinks(links, routes, own)
+    uplinks = _uplinks(links, routes, own_devices)
     rank = {link.index: position for position, link in enumerate(uplinks)}
-    others = {link.index for link in links if link.is_up and not link.is_loopback and link.name not in own}
+    others = {link.index for link in links if link.is_up and not link.is_loopback and link.name not in own_devices}
     usable = [
-        item
-        for item in addresses
-        if item.scope == RT_SCOPE_UNIVERSE
-        and (item.index in rank or (item.index in others and item.interface.ip in confirmed))
+        address
+        for address in addresses
+        if address.scope == RT_SCOPE_UNIVERSE
+        and (address.index in rank or (address.index in others and address.interface.ip in confirmed))
     ]
     usable.sort(
-        key=lambda item: (item.interface.ip not in confirmed, rank.get(item.index, len(rank)), item.interface.version)
+        key=lambda address: (
+            address.interface.ip not in confirmed,
+            rank.get(address.index, len(rank)),
+            address.interface.version,
+        )
     )
-    return tuple(dict.fromkeys(item.interface.ip for item in usable))
+    return tuple(dict.fromkeys(address.interface.ip for address in usable))
 
 
 def segment_mtu(
     links: Sequence[NetworkDevice],
     addresses: Sequence[Address],
     routes: Sequence[KernelRoute],
-    own: Collection[str],
+    own_devices: Collection[str],
     *,
     advertised: Collection[IPAddress] = (),
-    sealing: int = 0,
+    encryption_overhead: int = 0,
 ) -> int:
     """Return the overlay MTU: the underlay MTU minus the encapsulation overhead.
 
     VXLAN over IPv6 has larger headers, and its packets are never fragmented. The MTU is chosen before any peer
     connects, so the IPv6 overhead applies whenever peers could use IPv6. Peers cannot use IPv6 if `advertised`
-    contains only IPv4 addresses. `sealing` is the encryption overhead in bytes.
+    contains only IPv4 addresses. `encryption_overhead` is the encryption overhead in bytes.
     """
     overhead = max(
-        limits.VXLAN_OVERHEAD_V4 + sealing,
-        limits.VXLAN_OVERHEAD_V6 if _by_ipv6(links, addresses, routes, own, advertised) else 0,
+        limits.VXLAN_OVERHEAD_V4 + encryption_overhead,
+        limits.VXLAN_OVERHEAD_V6 if _uses_ipv6_underlay(links, addresses, routes, own_devices, advertised) else 0,
     )
-    return min(max(underlay_mtu(links, addresses, routes, own) - overhead, limits.MIN_MTU), limits.MAX_MTU)
+    return min(max(underlay_mtu(links, addresses, routes, own_devices) - overhead, limits.MIN_MTU), limits.MAX_MTU)
 
 
 def underlay_mtu(
-    links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Sequence[KernelRoute], own: Collection[str]
+    links: Sequence[NetworkDevice],
+    addresses: Iterable[Address],
+    routes: Sequence[KernelRoute],
+    own_devices: Collection[str],
 ) -> int:
     """Return the lowest MTU of the uplinks, and of the default routes that use them.
 
     A device can have several default routes: one for each address family, and backup routes with a higher metric.
     """
-    primary = {link.index: link.mtu for link in _primary_uplinks(links, addresses, routes, own)}
+    primary = {link.index: link.mtu for link in _primary_uplinks(links, addresses, routes, own_devices)}
     if not primary:
         return limits.DEFAULT_UNDERLAY_MTU
     limiting = [route.mtu for route in routes if _is_default(route) and route.mtu and route.device in primary]
@@ -78,50 +85,58 @@ def underlay_mtu(
 
 
 def container_bridges(
-    links: Sequence[NetworkDevice], routes: Iterable[KernelRoute], own: Collection[str]
+    links: Sequence[NetworkDevice], routes: Iterable[KernelRoute], own_devices: Collection[str]
 ) -> frozenset[str]:
     """Return the bridges of other container networks and of virtual machines.
 
     A bridge with the default route or with a NIC is omitted, because it is an uplink.
     """
     defaults = {route.device for route in routes if _is_default(route)}
-    with_nics = _with_nics(links)
+    with_nics = _bridges_with_nics(links)
     return frozenset(
         link.name
         for link in links
-        if link.kind == "bridge" and link.name not in own and link.index not in defaults and link.index not in with_nics
+        if link.kind == "bridge"
+        and link.name not in own_devices
+        and link.index not in defaults
+        and link.index not in with_nics
     )
 
 
-def _by_ipv6(
+def _uses_ipv6_underlay(
     links: Sequence[NetworkDevice],
     addresses: Sequence[Address],
     routes: Sequence[KernelRoute],
-    own: Collection[str],
+    own_devices: Collection[str],
     advertised: Collection[IPAddress],
 ) -> bool:
     """Return whether peers may reach this host over IPv6."""
     if advertised:
         return any(address.version == 6 for address in advertised)
-    primary = {link.index for link in _primary_uplinks(links, addresses, routes, own)}
+    primary = {link.index for link in _primary_uplinks(links, addresses, routes, own_devices)}
     versions = {
-        item.interface.version for item in addresses if item.index in primary and item.scope == RT_SCOPE_UNIVERSE
+        address.interface.version
+        for address in addresses
+        if address.index in primary and address.scope == RT_SCOPE_UNIVERSE
     }
     return 6 in versions or (bool(primary) and not versions)
 
 
 def _primary_uplinks(
-    links: Sequence[NetworkDevice], addresses: Iterable[Address], routes: Sequence[KernelRoute], own: Collection[str]
+    links: Sequence[NetworkDevice],
+    addresses: Iterable[Address],
+    routes: Sequence[KernelRoute],
+    own_devices: Collection[str],
 ) -> list[NetworkDevice]:
     """Return the uplinks with a default route; if there is no default route, all uplinks that have an address."""
-    uplinks = _uplinks(links, routes, own)
+    uplinks = _uplinks(links, routes, own_devices)
     defaults = {route.device for route in routes if _is_default(route)}
-    addressed = {item.index for item in addresses if item.scope == RT_SCOPE_UNIVERSE}
+    addressed = {address.index for address in addresses if address.scope == RT_SCOPE_UNIVERSE}
     return [link for link in uplinks if link.index in defaults] or [link for link in uplinks if link.index in addressed]
 
 
 def _uplinks(
-    links: Sequence[NetworkDevice], routes: Iterable[KernelRoute], own: Collection[str]
+    links: Sequence[NetworkDevice], routes: Iterable[KernelRoute], own_devices: Collection[str]
 ) -> list[NetworkDevice]:
     """Return the host's uplink devices. The uplinks with a default route come first.
 
@@ -134,13 +149,13 @@ def _uplinks(
         if link.is_up
         and not link.is_loopback
         and not link.master
-        and link.name not in own
-        and (link.index in defaults | _with_nics(links) or link.kind not in INTERNAL_KINDS)
+        and link.name not in own_devices
+        and (link.index in defaults | _bridges_with_nics(links) or link.kind not in INTERNAL_KINDS)
     ]
     return sorted(uplinks, key=lambda link: (link.index not in defaults, link.index))
 
 
-def _with_nics(links: Iterable[NetworkDevice]) -> frozenset[int]:
+def _bridges_with_nics(links: Iterable[NetworkDevice]) -> frozenset[int]:
     """Return the indexes of the bridges that have a NIC."""
     return frozenset(link.master for link in links if link.master and link.kind in NIC_KINDS)
 

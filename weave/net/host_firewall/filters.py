@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 from weave.errors import EnvironmentFailure
 from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall import iptables, nftables
-from weave.net.host_firewall.rules import Edit, Fill, FilterTable
+from weave.net.host_firewall.rules import Edit, FillChain, FilterTable
 from weave.nft import runner as nft
 from weave.nft.hooks import TableName
 from weave.system.commands import first_line, run_program
@@ -64,7 +64,7 @@ class NftFilter:
 
     table_name: TableName
     namespace: int | None
-    is_of_iptables: bool
+    is_iptables_nft: bool
 
     def __str__(self) -> str:
         return f"nftables {self.table_name}"
@@ -85,12 +85,14 @@ class NftFilter:
         if another program inserts rules concurrently.
         """
         program = f"{_PROGRAMS[self.versions[0]]}-nft"
-        if self.is_of_iptables and shutil.which(f"{program}-restore"):  # without iptables, nothing misreads nft's rules
-            fills = [edit for edit in edits if isinstance(edit, Fill)]
-            edits = [edit for edit in edits if not isinstance(edit, Fill)]
+        if self.is_iptables_nft and shutil.which(
+            f"{program}-restore"
+        ):  # without iptables, nothing misreads nft's rules
+            fills = [edit for edit in edits if isinstance(edit, FillChain)]
+            edits = [edit for edit in edits if not isinstance(edit, FillChain)]
             if fills:
                 await _restore(program, fills, self.namespace)
-        error = await nft.attempt(nftables.commands(self.table_name, edits), self.namespace) if edits else ""
+        error = await nft.try_commands(nftables.commands(self.table_name, edits), self.namespace) if edits else ""
         if error:
             raise EnvironmentFailure(f"cannot change the nftables table {self.table_name}: {error}")
 
@@ -125,7 +127,7 @@ class LegacyFilter:
 
 async def _restore(program: str, edits: Sequence[Edit], namespace: int | None) -> None:
     """Apply rule edits atomically with `iptables-restore`."""
-    await _run([f"{program}-restore", "--noflush", f"--wait={LOCK_WAIT_S}"], iptables.script(edits), namespace)
+    await _run([f"{program}-restore", "--noflush", f"--wait={LOCK_WAIT_S}"], iptables.restore_script(edits), namespace)
 
 
 async def _run(command: Sequence[str], stdin: str, namespace: int | None) -> str:

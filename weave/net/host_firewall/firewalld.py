@@ -44,19 +44,20 @@ def desired_files(
 
     `has_zone` means that the bridge already belongs to another zone. weave's zone then omits the bridge.
     """
-    ports, subnets = tuple(ports), sorted(exposed, key=lambda subnet: (subnet.version, subnet))
+    ports = tuple(ports)
+    subnets = sorted(exposed, key=lambda subnet: (subnet.version, subnet))
     inside = [port for port in ports if port.is_for_containers]
     outside = [port for port in ports if not port.is_for_containers]
-    found = {
+    files = {
         ZONE: _file(
             "<zone>", *([] if has_zone else [f"<interface {_name(bridge)}/>"]), *map(_service, inside), "<forward/>"
         ),
         "policies/weave-hosts.xml": _file(_POLICY, *_between("ANY", "HOST"), *map(_service, outside)),
     }
     if subnets:
-        found["policies/weave-out.xml"] = _file(_POLICY, *_between("weave", "ANY"), *_accept("source", subnets))
-        found["policies/weave-in.xml"] = _file(_POLICY, *_between("ANY", "weave"), *_accept("destination", subnets))
-    return found
+        files["policies/weave-out.xml"] = _file(_POLICY, *_between("weave", "ANY"), *_accept("source", subnets))
+        files["policies/weave-in.xml"] = _file(_POLICY, *_between("ANY", "weave"), *_accept("destination", subnets))
+    return files
 
 
 def is_in_a_zone(bridge: str, zones: Iterable[str]) -> bool:
@@ -78,23 +79,23 @@ def plan_files(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[st
     return {name: desired.get(name) for name in FILES if name in managed and desired.get(name) != actual.get(name)}
 
 
-def read_listed(kind: str, text: str) -> dict[str, frozenset[str]]:
+def parse_settings(kind: str, text: str) -> dict[str, frozenset[str]]:
     """Return the settings of each firewalld zone or policy, parsed from the output of `firewall-cmd`.
 
     `kind` is `zone` for `--list-all-zones`, and `policy` for `--list-all-policies`. The result serves to find the
     settings that a reload would discard. It omits interfaces, because a reload keeps the interfaces added at run time.
     """
-    found: dict[str, set[str]] = {}
+    by_name: dict[str, set[str]] = {}
     settings: set[str] = set()
     for line in text.splitlines():
         key, _, values = line.strip().partition(":")
         if line and not line[0].isspace():
-            settings = found.setdefault(f"{kind} {line.split()[0]}", set())
+            settings = by_name.setdefault(f"{kind} {line.split()[0]}", set())
         elif line.startswith("\t"):
             settings.add(line.strip())
         elif key not in ("", "interfaces"):
             settings |= {f"{key}: {value}" for value in values.split()}
-    return {name: frozenset(values) for name, values in found.items()}
+    return {name: frozenset(values) for name, values in by_name.items()}
 
 
 def is_loaded(running: Settings, permanent: Settings) -> bool:
@@ -102,7 +103,7 @@ def is_loaded(running: Settings, permanent: Settings) -> bool:
     return all(running.get(name) == permanent.get(name) for name in _WEAVE_SETTINGS)
 
 
-def unsaved(running: Settings, permanent: Settings, podman_subnets: Iterable[str]) -> list[str]:
+def runtime_only_settings(running: Settings, permanent: Settings, podman_subnets: Iterable[str]) -> list[str]:
     """Return the runtime-only firewalld settings that a reload would discard, ignoring Podman networks."""
     restored = {f"sources: {subnet}" for subnet in podman_subnets}
     return sorted(
@@ -121,7 +122,9 @@ def subnets_of_podman(networks: str) -> list[str]:
 def weave_networks_of_podman(networks: str) -> frozenset[str]:
     """Return the networks with the driver `weave` in the output of `podman network inspect`."""
     try:
-        return frozenset(item["name"] for item in json.loads(networks or "[]") if item.get("driver") == "weave")
+        return frozenset(
+            network["name"] for network in json.loads(networks or "[]") if network.get("driver") == "weave"
+        )
     except (ValueError, LookupError, TypeError, AttributeError) as exc:
         raise EnvironmentFailure(f"cannot parse the output of `podman network inspect`: {exc}") from exc
 
@@ -133,7 +136,8 @@ def plan_podman_reload(containers: str, weave_networks: frozenset[str]) -> tuple
     from all its networks. So a container that is also in a weave network is skipped: it would get a new IP, or no IP
     while the router starts. Containers with only weave networks are in neither list.
     """
-    reloaded, skipped = list[str](), list[str]()
+    reloaded = list[str]()
+    skipped = list[str]()
     for name, *networks in filter(None, map(str.split, containers.replace(",", " ").splitlines())):
         if set(networks) - weave_networks:
             (reloaded if weave_networks.isdisjoint(networks) else skipped).append(name)
@@ -158,6 +162,6 @@ def _service(port: OpenPort) -> str:
     return f'<protocol value="{port.protocol}"/>'
 
 
-def _accept(end: str, subnets: Iterable[IPNetwork]) -> Iterator[str]:
+def _accept(direction: str, subnets: Iterable[IPNetwork]) -> Iterator[str]:
     for subnet in subnets:
-        yield f'<rule family="ipv{subnet.version}"><{end} address="{subnet}"/><accept/></rule>'
+        yield f'<rule family="ipv{subnet.version}"><{direction} address="{subnet}"/><accept/></rule>'

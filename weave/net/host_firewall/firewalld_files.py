@@ -21,11 +21,11 @@ from weave.net.host_firewall.firewalld import (
     desired_files,
     is_in_a_zone,
     is_loaded,
+    parse_settings,
     plan_files,
     plan_podman_reload,
-    read_listed,
+    runtime_only_settings,
     subnets_of_podman,
-    unsaved,
     weave_networks_of_podman,
 )
 from weave.net.limits import SLOW_PROGRAM_DEADLINE_S
@@ -111,7 +111,7 @@ class Firewalld:
             permanent |= await self._rules_and_sets("--permanent")
         networks = await self._podman_networks()
         weave_networks = weave_networks_of_podman(networks)
-        lost = unsaved(running, permanent, subnets_of_podman(networks))
+        lost = runtime_only_settings(running, permanent, subnets_of_podman(networks))
         if lost:
             self._is_loaded = True  # not loaded, but only the operator can decide, so do not retry
             raise EnvironmentFailure(
@@ -150,21 +150,21 @@ class Firewalld:
             ]
         )
         return (
-            read_listed("zone", zones) | read_listed("policy", policies),
-            read_listed("zone", saved_zones) | read_listed("policy", saved_policies),
+            parse_settings("zone", zones) | parse_settings("policy", policies),
+            parse_settings("zone", saved_zones) | parse_settings("policy", saved_policies),
         )
 
     async def _rules_and_sets(self, *which: str) -> Settings:
         """Return firewalld's direct rules and ipsets."""
         outputs = await self._query_all([(*which, *query) for query in _OTHERS.values()])
-        found = {name: frozenset(output.splitlines()) for name, output in zip(_OTHERS, outputs, strict=True)}
-        for name in " ".join(found["ipsets"]).split():
+        settings = {name: frozenset(output.splitlines()) for name, output in zip(_OTHERS, outputs, strict=True)}
+        for name in " ".join(settings["ipsets"]).split():
             try:
                 entries = (await self._firewall_cmd(*which, f"--ipset={name}", "--get-entries")).split()
             except EnvironmentFailure:  # firewall-cmd does not list entries that expire, and a reload loses them
                 entries = [f"unknown {' '.join(which)}"]
-            found[f"ipset {name}"] = frozenset(entries)
-        return found
+            settings[f"ipset {name}"] = frozenset(entries)
+        return settings
 
     async def _query_all(self, queries: Sequence[Sequence[str]]) -> list[str]:
         """Run the `firewall-cmd` queries concurrently, because the command starts slowly; return each output."""

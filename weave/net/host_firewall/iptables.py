@@ -12,12 +12,12 @@ from weave.net.host_firewall.rules import (
     DROP,
     WEAVE_CHAINS,
     AddJump,
+    DropOrJump,
     Edit,
-    Fill,
+    FillChain,
     FilterTable,
     Hook,
     HostRule,
-    HostStep,
     RemoveChain,
     RemoveJump,
 )
@@ -44,10 +44,10 @@ def read_table(saved: str) -> FilterTable:
             continue
         _, chain, rule = line.split(" ", 2)
         rules[chain].append(rule)
-        found = _TARGET.search(rule)
-        if found and (found["target"] in policies or found["target"] in _DROPPING):
-            target = DROP if found["target"] in _DROPPING else found["target"]
-            steps.append(HostStep(chain, len(rules[chain]), target, found["for_all"] is not None))
+        match = _TARGET.search(rule)
+        if match and (match["target"] in policies or match["target"] in _DROPPING):
+            target = DROP if match["target"] in _DROPPING else match["target"]
+            steps.append(DropOrJump(chain, len(rules[chain]), target, match["for_all"] is not None))
     bases: dict[str, tuple[Hook, bool]] = {
         hook.value: (hook, hook is Hook.FORWARD or policies[hook.value] == DROP)
         for hook in Hook
@@ -56,15 +56,15 @@ def read_table(saved: str) -> FilterTable:
     return FilterTable(bases, tuple(steps), {chain: tuple(rules[chain]) for chain in WEAVE_CHAINS & policies.keys()})
 
 
-def script(edits: Sequence[Edit]) -> str:
+def restore_script(edits: Sequence[Edit]) -> str:
     """Return the input for `iptables-restore --noflush`. Each chain that the input declares is flushed first."""
-    declared = [f":{edit.chain} - [0:0]" for edit in edits if isinstance(edit, Fill)]
+    declared = [f":{edit.chain} - [0:0]" for edit in edits if isinstance(edit, FillChain)]
     return "\n".join([f"*{TABLE}", *declared, *(line for edit in edits for line in _lines(edit)), "COMMIT", ""])
 
 
 def _lines(edit: Edit) -> Iterator[str]:
     match edit:
-        case Fill(chain, rules):
+        case FillChain(chain, rules):
             for rule in rules:
                 yield f"-A {chain} {options_of(rule, _PORT_TWICE)}"
         case AddJump(chain, before, target):
@@ -90,9 +90,9 @@ def options_of(rule: HostRule, port_options: Sequence[str] = ("--dport",)) -> st
     return f"{matches}-j {rule.verdict.upper()}"
 
 
-def _quoted(word: str) -> str:
+def _quoted(argument: str) -> str:
     """Quote a word for `iptables-restore`, because a device name may contain almost any character."""
-    if re.fullmatch(r"[\w./:-]+", word):
-        return word
-    escaped = word.replace("\\", r"\\").replace('"', r"\"")
+    if re.fullmatch(r"[\w./:-]+", argument):
+        return argument
+    escaped = argument.replace("\\", r"\\").replace('"', r"\"")
     return f'"{escaped}"'

@@ -9,7 +9,7 @@ from weave.net.host_firewall.rules import forwarding_rules, input_rules
 from weave.net.model import OpenPort
 
 
-def by_hand(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> str:
+def manual_instructions(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> str:
     """Return instructions for adding weave's firewall rules by hand with iptables, ufw or firewalld."""
     return "\n".join(
         [
@@ -60,7 +60,7 @@ def _firewalld(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPor
     yield from (
         f"firewall-cmd --permanent --zone=containers {_added(port)}" for port in ports if port.is_for_containers
     )
-    yield from _policy("mesh", "ANY", "HOST", [_added(item) for item in ports if not item.is_for_containers])
+    yield from _policy("mesh", "ANY", "HOST", [_added(port) for port in ports if not port.is_for_containers])
     for name, source, destination, end in (
         ("containers-out", "containers", "ANY", "source"),
         ("containers-in", "ANY", "containers", "destination"),

@@ -18,12 +18,12 @@ from weave.net.host_firewall.rules import (
     DROP,
     WEAVE_CHAINS,
     AddJump,
+    DropOrJump,
     Edit,
-    Fill,
+    FillChain,
     FilterTable,
     Hook,
     HostRule,
-    HostStep,
     RemoveChain,
     RemoveJump,
 )
@@ -52,7 +52,7 @@ def dropping_tables(listing: Json) -> list[TableName]:
     )
 
 
-def is_of_iptables(table_name: TableName, listing: Json) -> bool:
+def is_iptables_nft(table_name: TableName, listing: Json) -> bool:
     """Return whether iptables-nft manages this nftables table."""
     return (
         table_name.name == iptables.TABLE
@@ -63,7 +63,7 @@ def is_of_iptables(table_name: TableName, listing: Json) -> bool:
     )
 
 
-def undecided(listing: Json) -> list[tuple[TableName, str]]:
+def accepting_base_chains(listing: Json) -> list[tuple[TableName, str]]:
     """Return other programs' base chains with the policy `accept`. Such chains may still end in a drop-all rule."""
     known = dropping_tables(listing)
     return sorted(
@@ -83,9 +83,9 @@ def is_firewalld(listing: Json) -> bool:
     )
 
 
-def has_rule_for_all(listing: Json) -> bool:
+def has_catch_all_rule(listing: Json) -> bool:
     """Return whether a chain in the listing has an unconditional drop or jump rule."""
-    return any(step.is_for_all for step in read_table(listing).steps)
+    return any(step.is_catch_all for step in read_table(listing).drops_and_jumps)
 
 
 def read_table(listing: Json) -> FilterTable:
@@ -94,10 +94,11 @@ def read_table(listing: Json) -> FilterTable:
     Rules are compared by their nftables handles. That is reliable, because the kernel never modifies a rule in place,
     and gives each new rule and each new table a new handle.
     """
-    chains, rules = _objects(listing, "chain"), _objects(listing, "rule")
-    table = next((found["handle"] for found in _objects(listing, "table")), 0)
+    chains = _objects(listing, "chain")
+    rules = _objects(listing, "rule")
+    table = next((table["handle"] for table in _objects(listing, "table")), 0)
     steps = [
-        HostStep(rule["chain"], rule["handle"], *target)
+        DropOrJump(rule["chain"], rule["handle"], *target)
         for rule in rules
         for target in [_target(rule["expr"])]
         if target is not None
@@ -161,9 +162,11 @@ def _objects(listing: Json, kind: str) -> list[Mapping[str, Any]]:
     Raise `EnvironmentFailure` if an object lacks a required field.
     """
     try:
-        found: list[Mapping[str, Any]] = [item[kind] for item in cast(Any, listing.get("nftables", [])) if kind in item]
-        if all(_FIELDS[kind] <= item.keys() for item in found):
-            return found
+        objects: list[Mapping[str, Any]] = [
+            entry[kind] for entry in cast(Any, listing.get("nftables", [])) if kind in entry
+        ]
+        if all(_FIELDS[kind] <= entry.keys() for entry in objects):
+            return objects
     except (AttributeError, TypeError):
         pass
     raise EnvironmentFailure("cannot read the output of nft; install nftables 1.0 or newer")
@@ -178,21 +181,21 @@ def commands(table_name: TableName, edits: Sequence[Edit]) -> list[Json]:
     ]
 
 
-def _commands(at: Json, edit: Edit) -> Iterator[Json]:
+def _commands(location: Json, edit: Edit) -> Iterator[Json]:
     match edit:
-        case Fill(chain, rules):
-            yield {"add": {"chain": {**at, "name": chain}}}
-            yield {"flush": {"chain": {**at, "name": chain}}}
+        case FillChain(chain, rules):
+            yield {"add": {"chain": {**location, "name": chain}}}
+            yield {"flush": {"chain": {**location, "name": chain}}}
             for rule in rules:
-                yield {"add": {"rule": {**at, "chain": chain, "expr": _expression(rule)}}}
+                yield {"add": {"rule": {**location, "chain": chain, "expr": _expression(rule)}}}
         case AddJump(chain, before, target):
-            jump = {**at, "chain": chain, "expr": [{"counter": None}, {"jump": {"target": target}}]}
+            jump = {**location, "chain": chain, "expr": [{"counter": None}, {"jump": {"target": target}}]}
             yield {"insert": {"rule": {**jump, "handle": before}}} if before else {"add": {"rule": jump}}
-        case RemoveJump(found):
-            yield {"delete": {"rule": {**at, "chain": found.chain, "handle": found.rule}}}
+        case RemoveJump(removed):
+            yield {"delete": {"rule": {**location, "chain": removed.chain, "handle": removed.rule}}}
         case RemoveChain(chain):
-            yield {"flush": {"chain": {**at, "name": chain}}}
-            yield {"delete": {"chain": {**at, "name": chain}}}
+            yield {"flush": {"chain": {**location, "name": chain}}}
+            yield {"delete": {"chain": {**location, "name": chain}}}
 
 
 def _expression(rule: HostRule) -> list[Json]:

@@ -71,7 +71,7 @@ class HostRule:
 
 
 @dataclass(frozen=True, slots=True)
-class HostStep:
+class DropOrJump:
     """A rule that drops packets or jumps to another chain."""
 
     chain: str
@@ -79,7 +79,7 @@ class HostStep:
     """The handle of the rule in nftables, its number in iptables."""
     target: str
     """The chain that it jumps to, or `DROP`."""
-    is_for_all: bool
+    is_catch_all: bool
     """It has no conditions, so it applies to every packet."""
 
 
@@ -87,29 +87,29 @@ class HostStep:
 class FilterTable:
     """The parts of a filter table that affect weave's traffic."""
 
-    bases: Mapping[str, tuple[Hook, bool]]
+    base_chains: Mapping[str, tuple[Hook, bool]]
     """The base chains, each with its hook, and whether its policy drops packets or may do so later."""
-    steps: tuple[HostStep, ...]
+    drops_and_jumps: tuple[DropOrJump, ...]
     """The drops and jumps, in their order within each chain."""
     weave_chains: Mapping[str, tuple[str, ...]]
     """weave's chains in the table, each with the texts or the handles of its rules."""
 
-    def jumps(self, hook: Hook) -> tuple[HostStep, ...]:
+    def jumps(self, hook: Hook) -> tuple[DropOrJump, ...]:
         """Return the rules that jump to weave's chain."""
-        return tuple(step for step in self.steps if step.target == hook.weave_chain)
+        return tuple(step for step in self.drops_and_jumps if step.target == hook.weave_chain)
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class WrittenRules:
     """The firewall rules that the router last wrote for a netfilter hook, and how the kernel listed them afterwards."""
 
     rules: tuple[HostRule, ...]
-    listed: tuple[str, ...] | None
+    kernel_listing: tuple[str, ...] | None
     """None if weave's chain does not exist, because the table drops nothing."""
 
 
 @dataclass(frozen=True, slots=True)
-class Fill:
+class FillChain:
     """Create one of weave's chains if necessary, and replace its rules."""
 
     chain: str
@@ -129,7 +129,7 @@ class AddJump:
 class RemoveJump:
     """Remove a jump to one of weave's chains."""
 
-    jump: HostStep
+    jump: DropOrJump
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ class RemoveChain:
     chain: str
 
 
-Edit = Fill | AddJump | RemoveJump | RemoveChain
+Edit = FillChain | AddJump | RemoveJump | RemoveChain
 
 
 def forwarding_rules(bridge: str, exposed: Iterable[IPNetwork], segments: Iterable[str]) -> tuple[HostRule, ...]:
@@ -180,12 +180,12 @@ def input_rules(bridge: str, ports: Iterable[OpenPort]) -> tuple[HostRule, ...]:
     )
 
 
-def of_versions(rules: Iterable[HostRule], versions: Collection[int]) -> tuple[HostRule, ...]:
+def rules_for_versions(rules: Iterable[HostRule], versions: Collection[int]) -> tuple[HostRule, ...]:
     """Filter firewall rules to those that apply to these IP versions."""
     return tuple(rule for rule in rules if not rule.versions.isdisjoint(versions))
 
 
-def entries(table: FilterTable, hook: Hook) -> dict[str, int]:
+def default_drop_chains(table: FilterTable, hook: Hook) -> dict[str, int]:
     """Return the default-drop chains at a netfilter hook, each with the number or handle of its drop-all rule.
 
     The value is 0 if the chain drops by its policy instead of by a rule.
@@ -193,28 +193,31 @@ def entries(table: FilterTable, hook: Hook) -> dict[str, int]:
     A drop-all chain is omitted if several rules jump to it, because some of these jumps may match only specific
     packets. The unconditional jump then counts as the drop-all rule of the calling chain.
     """
-    callers = Counter(step.target for step in table.steps)
-    found: dict[str, int] = {}
-    for base, (called_for, drops) in table.bases.items():
+    callers = Counter(step.target for step in table.drops_and_jumps)
+    chains: dict[str, int] = {}
+    for base, (called_for, drops) in table.base_chains.items():
         if called_for is hook:
             inner = dict(_default_drops(table, base, callers))
-            found |= inner if base in inner or not drops else {**inner, base: 0}
-    return found
+            chains |= inner if base in inner or not drops else {**inner, base: 0}
+    return chains
 
 
 def deciding_chains(table: FilterTable) -> set[str]:
     """Return the chains that every packet at a hook traverses. Any of these chains may have a catch-all drop."""
-    found = added = set(table.bases)
+    chains = added = set(table.base_chains)
     while added:
-        added = {step.target for step in table.steps if step.chain in found and step.is_for_all} - {DROP, *found}
-        found = found | added
-    return found
+        added = {step.target for step in table.drops_and_jumps if step.chain in chains and step.is_catch_all} - {
+            DROP,
+            *chains,
+        }
+        chains = chains | added
+    return chains
 
 
 def _default_drops(table: FilterTable, chain: str, callers: Mapping[str, int]) -> Iterator[tuple[str, int]]:
     """Find the drop-all rule of a chain, or of a sub-chain that receives all of the chain's packets."""
-    for step in table.steps:
-        if step.chain != chain or not step.is_for_all or step.target in WEAVE_CHAINS:
+    for step in table.drops_and_jumps:
+        if step.chain != chain or not step.is_catch_all or step.target in WEAVE_CHAINS:
             continue
         inner = [] if step.target == DROP else list(_default_drops(table, step.target, callers))
         if step.target == DROP or (inner and callers[step.target] > 1):
@@ -223,7 +226,7 @@ def _default_drops(table: FilterTable, chain: str, callers: Mapping[str, int]) -
         yield from inner
 
 
-def plan(table: FilterTable, hook: Hook, desired: tuple[HostRule, ...], written: Written | None) -> list[Edit]:
+def plan(table: FilterTable, hook: Hook, desired: tuple[HostRule, ...], written: WrittenRules | None) -> list[Edit]:
     """Return the edits that give a table the desired rules for a hook.
 
     weave's chain is removed if `desired` is empty, or if no chain of the hook drops by default.
@@ -231,11 +234,12 @@ def plan(table: FilterTable, hook: Hook, desired: tuple[HostRule, ...], written:
     `written` is what the router last wrote to the chain, or None after a router start. A chain that differs from
     `written` is rewritten, because another program may have made it accept too much.
     """
-    jumps, drops = table.jumps(hook), entries(table, hook) if desired else {}
+    jumps = table.jumps(hook)
+    drops = default_drop_chains(table, hook) if desired else {}
     listed = table.weave_chains.get(hook.weave_chain)
     edits: list[Edit] = []
-    if drops and (listed is None or written != Written(desired, listed)):
-        edits.append(Fill(hook.weave_chain, desired))
+    if drops and (listed is None or written != WrittenRules(desired, listed)):
+        edits.append(FillChain(hook.weave_chain, desired))
     # From the last to the first, because iptables identifies rules by number, and a removal changes the later numbers.
     stale = [jump for jump in jumps if jump.chain not in drops]
     edits += [RemoveJump(jump) for jump in sorted(stale, key=lambda jump: -jump.rule)]

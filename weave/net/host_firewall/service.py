@@ -20,12 +20,12 @@ from weave.net.host_firewall.firewalld_files import Firewalld
 from weave.net.host_firewall.rules import (
     Hook,
     HostRule,
-    Written,
+    WrittenRules,
     deciding_chains,
     forwarding_rules,
     input_rules,
-    of_versions,
     plan,
+    rules_for_versions,
 )
 from weave.net.model import DatapathConfig
 from weave.net.repairs import Repairs
@@ -54,7 +54,7 @@ class HostFirewall:
         self._repairs = repairs
         self._exposed: frozenset[IPNetwork] | None = None
         """None until the first `expose`, so that the rules of the previous router process stay."""
-        self._written: dict[tuple[str, Hook], Written] = {}
+        self._written: dict[tuple[str, Hook], WrittenRules] = {}
         """The router's last write to each table."""
         self._failures: dict[str, str] = {}
         """The failures that have been logged, by table."""
@@ -109,17 +109,17 @@ class HostFirewall:
             self._legacy = legacy_tables(self._namespace)
             filters: list[Filter] = [LegacyFilter(version, self._namespace) for version in self._legacy]
             deciding: set[str] = set()
-            with self._reporting("nftables"):
+            with self._logging_failure("nftables"):
                 listing = await nft.chains(self._namespace)
                 filters += [
-                    NftFilter(table_name, self._namespace, nftables.is_of_iptables(table_name, listing))
+                    NftFilter(table_name, self._namespace, nftables.is_iptables_nft(table_name, listing))
                     for table_name in await self._dropping_tables(listing, deciding)
                 ]
                 if nftables.is_firewalld(listing):
-                    with self._reporting("firewalld"):
+                    with self._logging_failure("firewalld"):
                         await self._update_firewalld(enabled=rules is not NO_RULES)
             for table in filters:
-                with self._reporting(str(table)):
+                with self._logging_failure(str(table)):
                     deciding |= await self._reconcile_changing_table(table, rules)
             self.chains = frozenset(deciding)
 
@@ -138,14 +138,14 @@ class HostFirewall:
         `deciding` is an output: it collects other programs' base chains whose policy is `accept`. The caller watches
         these chains for new drop rules.
         """
-        found = set(nftables.dropping_tables(listing))
-        for table_name, chain in nftables.undecided(listing):
+        tables = set(nftables.dropping_tables(listing))
+        for table_name, chain in nftables.accepting_base_chains(listing):
             deciding.add(chain)
-            if table_name not in found and nftables.has_rule_for_all(
+            if table_name not in tables and nftables.has_catch_all_rule(
                 await nft.raw_chain(table_name, chain, self._namespace) or {}
             ):
-                found.add(table_name)
-        return sorted(found)
+                tables.add(table_name)
+        return sorted(tables)
 
     async def _update_firewalld(self, *, enabled: bool) -> None:
         changed = (
@@ -158,30 +158,30 @@ class HostFirewall:
 
     async def _reconcile_table(self, table: Filter, rules: Rules) -> set[str]:
         """Add weave's missing rules to a filter table; return the chains that may contain a catch-all drop."""
-        found = await table.read()
-        desired = {hook: of_versions(rules[hook], table.versions) for hook in Hook}
+        actual = await table.read()
+        desired = {hook: rules_for_versions(rules[hook], table.versions) for hook in Hook}
         edits = [
-            edit for hook in Hook for edit in plan(found, hook, desired[hook], self._written.get((str(table), hook)))
+            edit for hook in Hook for edit in plan(actual, hook, desired[hook], self._written.get((str(table), hook)))
         ]
         if edits:
             await table.change(edits)
             log.info("updated weave's rules in the host's firewall", extra=fields(table=table))
             before = {hook: self._written.get((str(table), hook)) for hook in Hook}
             if all(written is None or written.rules == desired[hook] for hook, written in before.items()):
-                chains = ", ".join(sorted(deciding_chains(found))) or "FORWARD"
-                self._repairs.note(
+                chains = ", ".join(sorted(deciding_chains(actual))) or "FORWARD"
+                self._repairs.record(
                     "firewall",
                     f"{chains} in {table} dropped packets of containers; the router added rules that accept them",
                     trio.current_time(),
                 )
-            found = await table.read()
+            actual = await table.read()
         self._written |= {
-            (str(table), hook): Written(desired[hook], found.weave_chains.get(hook.weave_chain)) for hook in Hook
+            (str(table), hook): WrittenRules(desired[hook], actual.weave_chains.get(hook.weave_chain)) for hook in Hook
         }
-        return deciding_chains(found)
+        return deciding_chains(actual)
 
     @contextmanager
-    def _reporting(self, subject: str) -> Iterator[None]:
+    def _logging_failure(self, subject: str) -> Iterator[None]:
         """Catch and log a failure to update the firewall table `subject`. A repeated error is logged only once."""
         try:
             yield

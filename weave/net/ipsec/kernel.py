@@ -11,12 +11,12 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.crypt.key_messages import AddressPair
 from weave.net.host.namespace import run_in_netns
-from weave.net.ipsec.plan import AssociationId, PolicyChange, missing, orphans, plan_policies
+from weave.net.ipsec.plan import AssociationId, XfrmPolicyChange, missing, orphans, plan_policies
 from weave.netlink import constants as nl
 from weave.netlink import listener, xfrm
 from weave.netlink.codec import Message, split_datagram
 from weave.netlink.connection import RECEIVE_BYTES, Netlink, NetlinkFailure
-from weave.netlink.xfrm import Acquire, Association, AssociationState, Expired, PolicyKey, PolicyState
+from weave.netlink.xfrm import Association, AssociationState, PolicyKey, PolicyState, SaAcquire, SaExpired
 
 log = logging.getLogger("weave.net")
 
@@ -43,27 +43,29 @@ class Ipsec:
         """Remove an IPsec SA; ignore a missing SA."""
         self._remove(xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}")
 
-    def reconcile(self, desired: Mapping[PolicyKey, int], kept: Collection[AddressPair]) -> PolicyChange:
+    def reconcile(self, desired: Mapping[PolicyKey, int], preserved_pairs: Collection[AddressPair]) -> XfrmPolicyChange:
         """Reconcile the XFRM policies with `desired`; return the changes.
 
-        `kept` lists the (local IP, peer IP) pairs that still use the policies of the previous router process. Those
-        policies are not removed.
+        `preserved_pairs` lists the (local IP, peer IP) pairs that still use the policies of the previous router
+        process. Those policies are not removed.
         """
-        change = plan_policies(desired, self.policies(), kept)
+        change = plan_policies(desired, self.policies(), preserved_pairs)
         if change.desired:
             self._netlink.run([xfrm.set_policy(key, spi) for key, spi in change.desired], "set an IPsec policy")
         for key in change.removed:
             self._remove(xfrm.delete_policy(key), "remove an IPsec policy")
         return change
 
-    def sweep(self, known: Collection[AssociationId], kept: Collection[AddressPair]) -> set[AssociationId]:
+    def remove_orphans(
+        self, known: Collection[AssociationId], preserved_pairs: Collection[AddressPair]
+    ) -> set[AssociationId]:
         """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel.
 
         An SA is in use if the router expects it (`known`), or if its (local IP, peer IP) pair still uses the SAs of the
-        previous router process (`kept`).
+        previous router process (`preserved_pairs`).
         """
         actual = self.associations()
-        for association_id in orphans(actual, known, kept):
+        for association_id in orphans(actual, known, preserved_pairs):
             self.drop(association_id)
         return missing(actual, known)
 
@@ -76,16 +78,16 @@ class Ipsec:
 
     def policies(self) -> list[PolicyState]:
         """Return weave's XFRM policies in the kernel."""
-        found = map(xfrm.read_policy, self._netlink.dump(xfrm.dump_policies(), "list the IPsec policies"))
-        return [policy for policy in found if policy is not None]
+        policies = map(xfrm.read_policy, self._netlink.dump(xfrm.dump_policies(), "list the IPsec policies"))
+        return [policy for policy in policies if policy is not None]
 
     def wipe(self) -> None:
         """Remove weave's IPsec SAs and XFRM policies."""
         self.reconcile({}, ())
-        self.sweep((), ())
+        self.remove_orphans((), ())
 
     def _remove(self, message: Message, subject: str) -> None:
-        for failure in self._netlink.attempt([message]):
+        for failure in self._netlink.run_all([message]):
             if failure.code not in _NOT_FOUND:
                 raise NetlinkFailure(subject, failure.code, failure.reason)
 
@@ -97,7 +99,7 @@ def open_monitor() -> socket.socket:
     )
 
 
-async def listen(monitor: socket.socket, handle: Callable[[Expired | Acquire], None]) -> None:
+async def listen(monitor: socket.socket, handle: Callable[[SaExpired | SaAcquire], None]) -> None:
     """Dispatch XFRM expire and acquire notifications. If any are lost, the next `sweep` resyncs the SAs."""
     while True:
         await trio.lowlevel.wait_readable(monitor)

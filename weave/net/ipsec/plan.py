@@ -20,7 +20,7 @@ AssociationId = tuple[IPAddress, int]
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyChange:
+class XfrmPolicyChange:
     """The XFRM policy changes: policies are set first, then obsolete policies are removed."""
 
     desired: tuple[tuple[PolicyKey, int], ...] = ()
@@ -45,22 +45,24 @@ def desired_policies(esp_in_use: Mapping[AddressPair, int], ports: Collection[in
 
 
 def plan_policies(
-    desired: Mapping[PolicyKey, int], actual: Iterable[PolicyState], kept: Collection[AddressPair] = ()
-) -> PolicyChange:
-    """Return the XFRM policies to set and to remove. Policies of the IP pairs in `kept` are not removed."""
+    desired: Mapping[PolicyKey, int], actual: Iterable[PolicyState], preserved_pairs: Collection[AddressPair] = ()
+) -> XfrmPolicyChange:
+    """Return the XFRM policies to set and to remove. Policies of the IP pairs in `preserved_pairs` are not removed."""
     has = {state.key: state.spi for state in actual if state.reqid == REQID}
-    spared = {(pair.own, pair.other) for pair in kept}
-    return PolicyChange(
+    spared = {(pair.own, pair.other) for pair in preserved_pairs}
+    return XfrmPolicyChange(
         desired=tuple((key, desired[key]) for key in sorted(desired, key=_order) if has.get(key) != desired[key]),
-        removed=tuple(key for key in sorted(has, key=_order) if key not in desired and _ends(key) not in spared),
+        removed=tuple(
+            key for key in sorted(has, key=_order) if key not in desired and _address_pair(key) not in spared
+        ),
     )
 
 
 def orphans(
-    actual: Iterable[AssociationState], known: Collection[AssociationId], kept: Collection[AddressPair]
+    actual: Iterable[AssociationState], known: Collection[AssociationId], preserved_pairs: Collection[AddressPair]
 ) -> list[AssociationId]:
-    """Return weave's unused SAs, except the SAs of the address pairs in `kept`."""
-    spared = {(pair.own, pair.other) for pair in kept} | {(pair.other, pair.own) for pair in kept}
+    """Return weave's unused SAs, except the SAs of the address pairs in `preserved_pairs`."""
+    spared = {(pair.own, pair.other) for pair in preserved_pairs} | {(pair.other, pair.own) for pair in preserved_pairs}
     return sorted(
         (
             (state.destination, state.spi)
@@ -78,7 +80,7 @@ def missing(actual: Iterable[AssociationState], known: Collection[AssociationId]
     return set(known) - {(state.destination, state.spi) for state in actual}
 
 
-def _ends(key: PolicyKey) -> tuple[IPAddress, IPAddress]:
+def _address_pair(key: PolicyKey) -> tuple[IPAddress, IPAddress]:
     return (key.source, key.destination) if key.outbound else (key.destination, key.source)
 
 

@@ -15,14 +15,15 @@ from typing import assert_never
 
 from weave.errors import RemoteError
 from weave.net.sleeve import limits
+from weave.net.sleeve.effects import Effect, PathEvent, Resend, SendDatagram, SendQueued
 from weave.net.sleeve.idle import IdleLinks
-from weave.net.sleeve.model import Effect, Notice, PeerConfig, PeerStatus, Resend, SendDatagram, SendQueued
+from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import FAR
-from weave.net.sleeve.peer import Inbox, Peer
+from weave.net.sleeve.peer import Peer, ReceiveState
 from weave.net.sleeve.protocol import handshake
 from weave.net.sleeve.protocol.handshake import Initiation
-from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, Verdict, open_cookie
-from weave.net.sleeve.protocol.keys import tag_key, which_key
+from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, Verdict, decrypt_cookie
+from weave.net.sleeve.protocol.keys import matching_key_index, tag_key
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     COOKIE_HEAD,
@@ -30,12 +31,12 @@ from weave.net.sleeve.protocol.wire import (
     HEADER_BYTES,
     TAG_BYTES,
     Address,
+    AddressHint,
     Control,
+    DatagramType,
     DropReason,
     Echo,
-    Hint,
     Key,
-    Kind,
     LocateRequest,
     Nack,
     Probe,
@@ -45,7 +46,7 @@ from weave.net.sleeve.protocol.wire import (
     relay_of,
 )
 from weave.net.sleeve.relaying import Relaying
-from weave.net.sleeve.trials import Trials, direct_addresses
+from weave.net.sleeve.trials import PathQualityProber, direct_addresses
 from weave.noise.keys import KeyPair
 
 _LARGEST_NUMBER = 0xFFFF_FFFF
@@ -54,12 +55,14 @@ _LARGEST_NUMBER = 0xFFFF_FFFF
 class SleeveCore:
     """The sleeve's protocol state for all peers and their sessions."""
 
-    def __init__(self, static: KeyPair, psks: Sequence[bytes], random: Callable[[int], bytes], most: int) -> None:
+    def __init__(
+        self, static: KeyPair, psks: Sequence[bytes], random_bytes: Callable[[int], bytes], max_payload: int
+    ) -> None:
         self.effects: list[Effect] = []
         self.refused: Counter[str] = Counter()
-        self.inboxes: dict[int, Inbox] = {}
+        self.receive_states: dict[int, ReceiveState] = {}
         """The receive state of each session, by local session index."""
-        self.incomplete: dict[int, Inbox] = {}
+        self.incomplete: dict[int, ReceiveState] = {}
         """The sessions that wait for fragments or for a missing frame batch. `Receiver` also adds sessions."""
         self.peers: dict[str, Peer] = {}
         self.relaying = Relaying(Key(static.public), self.peers, self.refused)
@@ -69,10 +72,10 @@ class SleeveCore:
         self._by_key: dict[Key, Peer] = {}
         self._initiations: dict[int, Peer] = {}
         self._static = static
-        self._trials = Trials(Key(static.public), self.relaying, self.send)
-        self._random = random
-        self._most = most
-        self._limiter = HandshakeLimiter(random)
+        self._trials = PathQualityProber(Key(static.public), self.relaying, self.send)
+        self._random_bytes = random_bytes
+        self._max_payload = max_payload
+        self._limiter = HandshakeLimiter(random_bytes)
         self._psks: tuple[bytes, ...] = ()
         self._tag_keys: tuple[bytes, ...] = ()
         self.set_psks(psks)
@@ -88,21 +91,22 @@ class SleeveCore:
         """Replace the list of peers. An existing peer keeps its sessions unless its key changed."""
         desired = {config.name: config for config in configs[: limits.MAX_PEERS]}
         for name in sorted(self.peers.keys() - desired.keys()):
-            self._remove(name)
+            self._remove_peer(name)
         for name, config in sorted(desired.items()):
             peer = self.peers.get(name)
             if peer is not None and peer.config.key != config.key:
-                self._remove(name)
+                self._remove_peer(name)
                 peer = None
             if peer is None:
-                peer = self.peers[name] = self._by_key[config.key] = Peer(config, self._most)
+                peer = self.peers[name] = self._by_key[config.key] = Peer(config, self._max_payload)
                 self.relaying.add(peer)
                 peer.handshake_at = now
             elif peer.config != config:
                 peer.config = config
                 self.idle.wake(peer, now)
                 if peer.needs_handshake(now):
-                    peer.attempts, peer.handshake_at = 0, now
+                    peer.attempts = 0
+                    peer.handshake_at = now
             self.schedule(peer, now)
         self.idle.check_relays(now)
 
@@ -112,39 +116,47 @@ class SleeveCore:
 
     # -- received datagrams -------------------------------------------------------------------------------------
 
-    def datagram(self, data: bytes, address: Address, now: float) -> None:
+    def handle_datagram(self, data: bytes, address: Address, now: float) -> None:
         """Dispatch a control, handshake or cookie datagram; count invalid datagrams."""
         try:
             match data[0] if data else 0:
-                case Kind.CONTROL:
-                    self._control(data, address, now)
-                case Kind.INITIATION:
-                    self._initiation(data, address, now)
-                case Kind.RESPONSE:
-                    self._response(data, address, now)
-                case Kind.COOKIE:
-                    self._cookie(data, now)
+                case DatagramType.CONTROL:
+                    self._handle_control(data, address, now)
+                case DatagramType.INITIATION:
+                    self._handle_initiation(data, address, now)
+                case DatagramType.RESPONSE:
+                    self._handle_response(data, address, now)
+                case DatagramType.COOKIE:
+                    self._handle_cookie(data, now)
                 case _:
                     self.refused["unknown kind of datagram"] += 1
         except RemoteError as exc:
             self.refused[str(exc)] += 1  # safe as a metric label: a remote host cannot vary these texts
 
-    def unit_authenticated(self, inbox: Inbox, counter: int, before: int, address: Address, now: float) -> None:
+    def batch_authenticated(
+        self, receive_state: ReceiveState, counter: int, previous_highest: int, address: Address, now: float
+    ) -> None:
         """Record the arrival of an authenticated frame batch with the sequence number `counter`.
 
-        `before` is the highest sequence number that the session had received until then.
+        `previous_highest` is the highest sequence number that the session had received until then.
         """
-        peer = inbox.peer
+        peer = receive_state.peer
         peer.frames_at = now
-        if counter == before + 1 and inbox is peer.current and address == peer.address and not inbox.recovery.gaps:
+        if (
+            counter == previous_highest + 1
+            and receive_state is peer.current
+            and address == peer.address
+            and not receive_state.recovery.gaps
+        ):
             # the common case: the next unit, from the known address, with nothing missing
-            peer.received_at, peer.unanswered_since = now, None
+            peer.received_at = now
+            peer.unanswered_since = None
             return
         self.idle.wake(peer, now)
-        inbox.recovery.arrived(counter, before, now)
-        if counter > before + 1:
-            self.incomplete[inbox.session.local] = inbox
-        self._note_authenticated(inbox, address, now, is_newest=counter > before)
+        receive_state.recovery.record_arrival(counter, previous_highest, now)
+        if counter > previous_highest + 1:
+            self.incomplete[receive_state.session.local] = receive_state
+        self._note_authenticated(receive_state, address, now, is_newest=counter > previous_highest)
 
     # -- time ---------------------------------------------------------------------------------------------------
 
@@ -158,7 +170,7 @@ class SleeveCore:
             peer.scheduled_at = FAR
             self._maintain(peer, now)
             self.schedule(peer, now)
-        self.recover(now)
+        self.send_nacks(now)
 
     def _maintain(self, peer: Peer, now: float) -> None:
         self._expire(peer, now)
@@ -166,7 +178,7 @@ class SleeveCore:
             return
         if peer.needs_handshake(now) and peer.handshake_at <= now:
             if peer.is_waking and not peer.attempts:
-                self._locate(peer, now)  # the peer's NAT mapping may have changed
+                self._request_peer_address(peer, now)  # the peer's NAT mapping may have changed
             self._initiate(peer, now, self.relaying.handshake_addresses(peer))
         elif addresses := self._trials.maintain(peer, now):
             self._initiate(peer, now, addresses)
@@ -180,7 +192,7 @@ class SleeveCore:
             self._probe(peer, now)
             self.idle.request(peer, now)
         if peer.is_established:
-            self._try_sizes(peer, now)
+            self._probe_path_mtu(peer, now)
         elif not peer.is_queueing:
             self.idle.drop_queue(peer)
         if peer.config.rendezvous and not peer.is_direct:
@@ -188,20 +200,22 @@ class SleeveCore:
 
     def schedule(self, peer: Peer, now: float) -> None:
         """Schedule a peer's next timer. Call this after any change that may bring the peer's deadline forward."""
-        due = peer.due(now)
+        due = peer.next_timer_at(now)
         if due < peer.scheduled_at:
             peer.scheduled_at = due
             heappush(self._timers, (due, peer.config.name))
 
-    def recover(self, now: float) -> None:
+    def send_nacks(self, now: float) -> None:
         """Send the retransmission requests that are due. This is cheap enough to run after every burst."""
-        for number, inbox in list(self.incomplete.items()):
-            if (inbox.recovery.is_idle and not inbox.reorder_buffer.waiting) or number not in self.inboxes:
+        for number, receive_state in list(self.incomplete.items()):
+            if (
+                receive_state.recovery.is_idle and not receive_state.reorder_buffer.waiting
+            ) or number not in self.receive_states:
                 del self.incomplete[number]
                 continue
-            units = inbox.recovery.due(now, inbox.peer.probes.rtt_s or 0.0)
-            if units:
-                self._send_control(inbox.peer, Nack(tuple(units)), inbox)
+            batches = receive_state.recovery.due_requests(now, receive_state.peer.probes.rtt_s or 0.0)
+            if batches:
+                self._send_control(receive_state.peer, Nack(tuple(batches)), receive_state)
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
@@ -209,21 +223,25 @@ class SleeveCore:
         if not self.incomplete:
             return due
         return min(
-            due, *(min(inbox.recovery.deadline(), inbox.reorder_buffer.until) for inbox in self.incomplete.values())
+            due,
+            *(
+                min(receive_state.recovery.deadline(), receive_state.reorder_buffer.deadline)
+                for receive_state in self.incomplete.values()
+            ),
         )
 
     # -- handshakes ---------------------------------------------------------------------------------------------
 
     def _initiate(self, peer: Peer, now: float, addresses: Sequence[Address]) -> None:
-        peer.next_attempt(now, self._random(1)[0] / 255)
+        peer.next_attempt(now, self._random_bytes(1)[0] / 255)
         cookie = peer.cookie if now < peer.cookie_until else None
         try:
             initiation = handshake.initiate(
                 self._static,
                 peer.config.key,
                 self._psks[0],
-                local=self._number(),
-                ephemeral=self._random(32),
+                local_index=self._new_session_index(),
+                ephemeral=self._random_bytes(32),
                 cookie=cookie,
                 now=now,
             )
@@ -231,17 +249,17 @@ class SleeveCore:
             # An invalid key. The mesh admits no such peer, but one peer must never stop the others.
             self.refused[str(exc)] += 1
             return
-        for number in peer.keep(initiation):
+        for number in peer.add_initiation(initiation):
             del self._initiations[number]
-        self._initiations[initiation.local] = peer
+        self._initiations[initiation.local_index] = peer
         for address in addresses:
             self.send(peer, initiation.datagram, address)
         if peer.attempts > 2 and now - peer.located_at >= limits.LOCATE_INTERVAL_S:
-            self._locate(peer, now)
+            self._request_peer_address(peer, now)
 
-    def _initiation(self, data: bytes, address: Address, now: float) -> None:
+    def _handle_initiation(self, data: bytes, address: Address, now: float) -> None:
         sender, signed, first, second = handshake.initiation_parts(data)
-        number = which_key(self._tag_keys, signed, first)
+        number = matching_key_index(self._tag_keys, signed, first)
         if number is None:
             raise SleeveError(DropReason.INITIATION_MAC)
         match self._limiter.decide(signed + first, first, second, address, now):
@@ -252,37 +270,37 @@ class SleeveCore:
                     reply = self._limiter.cookie_for(self._tag_keys[number], first, sender, address, now)
                     self.effects.append(SendDatagram(reply, address))
             case Verdict.SERVE:
-                self._serve(data, self._psks[number], address, now)
+                self._accept_initiation(data, self._psks[number], address, now)
             case other:
                 assert_never(other)
 
-    def _serve(self, data: bytes, psk: bytes, address: Address, now: float) -> None:
-        opened = handshake.read_initiation(self._static, psk, data, self._random(32))
+    def _accept_initiation(self, data: bytes, psk: bytes, address: Address, now: float) -> None:
+        opened = handshake.read_initiation(self._static, psk, data, self._random_bytes(32))
         peer = self._by_key.get(opened.initiator)
         if peer is None:
             raise SleeveError(DropReason.INITIATION_FROM_UNKNOWN_PEER)
-        response, session = handshake.respond(opened, psk, local=self._number(), now=now)
-        self._drop(peer.offer(self._add(peer, session)))
+        response, session = handshake.respond(opened, psk, local_index=self._new_session_index(), now=now)
+        self._drop_session(peer.add_pending(self._add_session(peer, session)))
         self.send(peer, response, address)
-        if not peer.is_established and address not in peer.hints and relay_of(address) is None:
-            peer.hints = (address, *peer.hints)[: limits.MAX_HINTS]
+        if not peer.is_established and address not in peer.address_hints and relay_of(address) is None:
+            peer.address_hints = (address, *peer.address_hints)[: limits.MAX_HINTS]
         self.schedule(peer, now)
 
-    def _response(self, data: bytes, address: Address, now: float) -> None:
+    def _handle_response(self, data: bytes, address: Address, now: float) -> None:
         local = handshake.response_receiver(data)
         peer = self._initiations.get(local)
         if peer is None:
             raise SleeveError(DropReason.RESPONSE_UNSOLICITED)
-        if which_key(self._tag_keys, data[:-TAG_BYTES], data[-TAG_BYTES:]) is None:
+        if matching_key_index(self._tag_keys, data[:-TAG_BYTES], data[-TAG_BYTES:]) is None:
             raise SleeveError(DropReason.RESPONSE_MAC)
         initiation = peer.initiations[local]
         self._forget_initiations(peer)
         session = handshake.complete(initiation, data, now)
-        peer.probes.latest_s = now - initiation.started_at
-        self._establish(peer, self._add(peer, session), address, now)
+        peer.probes.latest_rtt_s = now - initiation.started_at
+        self._establish(peer, self._add_session(peer, session), address, now)
         self._probe(peer, now)
 
-    def _cookie(self, data: bytes, now: float) -> None:
+    def _handle_cookie(self, data: bytes, now: float) -> None:
         if len(data) != COOKIE_HEAD.size:
             raise SleeveError(DropReason.COOKIE_LENGTH)
         local = COOKIE_HEAD.unpack(data)[1]
@@ -290,27 +308,28 @@ class SleeveCore:
         if peer is None:
             raise SleeveError(DropReason.COOKIE_UNSOLICITED)
         initiation: Initiation = peer.initiations[local]
-        cookie = open_cookie(data, initiation.tag_key, initiation.first_tag)
+        cookie = decrypt_cookie(data, initiation.tag_key, initiation.first_tag)
         if cookie is None:
             raise SleeveError(DropReason.COOKIE_MAC)
-        peer.cookie, peer.cookie_until = cookie, now + limits.COOKIE_LIFE_S
+        peer.cookie = cookie
+        peer.cookie_until = now + limits.COOKIE_LIFE_S
         peer.handshake_at = min(peer.handshake_at, now + limits.HANDSHAKE_RETRY_S)
         self.schedule(peer, now)
 
-    def _establish(self, peer: Peer, inbox: Inbox, address: Address, now: float) -> None:
+    def _establish(self, peer: Peer, receive_state: ReceiveState, address: Address, now: float) -> None:
         is_new = not (peer.is_established or peer.is_idle or peer.is_queueing)
-        yields = self._current_wins(inbox, peer.current)
-        self._drop(peer.demote(inbox) if yields else peer.promote(inbox))
+        yields = self._current_wins(receive_state, peer.current)
+        self._drop_session(peer.demote(receive_state) if yields else peer.promote(receive_state))
         has_moved = peer.note_received(address, now, is_newest=not yields)
         self.relaying.note_address(address, peer)
         peer.direct_at = now + limits.DIRECT_RETRY_S
         if is_new or has_moved:
-            self.effects.append(Notice(peer.config.name, "established" if is_new else "moved", address))
+            self.effects.append(PathEvent(peer.config.name, "established" if is_new else "moved", address))
         if batches := self.idle.dequeue(peer):
             self.effects.append(SendQueued(peer, batches))
         self.schedule(peer, now)
 
-    def _current_wins(self, new: Inbox, current: Inbox | None) -> bool:
+    def _current_wins(self, new: ReceiveState, current: ReceiveState | None) -> bool:
         """Break the tie between simultaneous handshakes; return True if the current session stays in use.
 
         Two handshakes are simultaneous if the new handshake began before the current session was created. If they are
@@ -322,94 +341,100 @@ class SleeveCore:
         return current.session.created_at >= new.session.initiated_at and current.session.is_initiator == has_lower_key
 
     def _expire(self, peer: Peer, now: float) -> None:
-        for inbox in peer.inboxes():
-            if inbox.session.is_usable(now):
+        for receive_state in peer.receive_states():
+            if receive_state.session.is_usable(now):
                 continue
-            self._drop(inbox)
-            if peer.current is inbox:
+            self._drop_session(receive_state)
+            if peer.current is receive_state:
                 peer.current = None
-                self.effects.append(Notice(peer.config.name, "expired", peer.address))
-            elif peer.previous is inbox:
+                self.effects.append(PathEvent(peer.config.name, "expired", peer.address))
+            elif peer.previous is receive_state:
                 peer.previous = None
             else:
-                peer.pending.remove(inbox)
+                peer.pending.remove(receive_state)
 
     # -- control messages ---------------------------------------------------------------------------------------
 
-    def _control(self, data: bytes, address: Address, now: float) -> None:
+    def _handle_control(self, data: bytes, address: Address, now: float) -> None:
         if len(data) < HEADER_BYTES + TAG_BYTES:
             raise SleeveError(DropReason.CONTROL_LENGTH)
-        inbox = self.inboxes.get(HEADER.unpack_from(data)[3])
-        if inbox is None:
+        receive_state = self.receive_states.get(HEADER.unpack_from(data)[3])
+        if receive_state is None:
             raise SleeveError(DropReason.UNKNOWN_SESSION)
-        body, is_newest = inbox.session.open_control(data)
+        body, is_newest = receive_state.session.decrypt_control(data)
         message = decode_control(body)
         if isinstance(message, Probe | Echo) and message.is_trial:
-            self._handle_trial(inbox, message, len(data), address, now)
+            self._handle_trial(receive_state, message, len(data), address, now)
             return
-        self._note_authenticated(inbox, address, now, is_newest=is_newest)
+        self._note_authenticated(receive_state, address, now, is_newest=is_newest)
         if message is not None:
-            self._handle_message(inbox, message, len(data), address, now)
-        self.schedule(inbox.peer, now)
+            self._handle_message(receive_state, message, len(data), address, now)
+        self.schedule(receive_state.peer, now)
 
-    def _handle_trial(self, inbox: Inbox, message: Probe | Echo, size: int, address: Address, now: float) -> None:
+    def _handle_trial(
+        self, receive_state: ReceiveState, message: Probe | Echo, size: int, address: Address, now: float
+    ) -> None:
         """Answer a path-quality probe or an idle request, or record its reply. The active path does not change."""
-        peer, is_idle = inbox.peer, message.is_idle and self.idle.accept(inbox, address, now)
+        peer = receive_state.peer
+        is_idle = message.is_idle and self.idle.accept(receive_state, address, now)
         if is_idle and peer.current is not None:
-            self._drop(peer.demote(peer.current))  # frames in flight are still accepted
+            self._drop_session(peer.demote(peer.current))  # frames in flight are still accepted
             peer.current = None
             self._forget_initiations(peer)
             self._trials.forget(peer)
         if isinstance(message, Echo):
-            self._trials.answered(peer, message, now)
-        elif inbox not in peer.pending:
+            self._trials.record_reply(peer, message, now)
+        elif receive_state not in peer.pending:
             echo = Echo(size, message.number, None, is_trial=True, is_idle=is_idle)
-            self.send(peer, inbox.session.seal_control(encode_control(echo)), address)
+            self.send(peer, receive_state.session.encrypt_control(encode_control(echo)), address)
 
-    def _handle_message(self, inbox: Inbox, message: Control, size: int, address: Address, now: float) -> None:
-        peer = inbox.peer
+    def _handle_message(
+        self, receive_state: ReceiveState, message: Control, size: int, address: Address, now: float
+    ) -> None:
+        peer = receive_state.peer
         match message:
             case Probe():
                 peer.supports_trials = message.supports_trials
-                inbox.reassembly.reach = max(inbox.reassembly.reach, message.sent)
+                receive_state.reassembly.announced_count = max(receive_state.reassembly.announced_count, message.sent)
                 seen_at = None if relay_of(address) is not None else address
-                self._send_control(peer, Echo(size, message.number, seen_at), inbox)
+                self._send_control(peer, Echo(size, message.number, seen_at), receive_state)
             case Echo():
-                self._echoed(peer, message, now)
-            case Nack(units):
-                self.effects.append(Resend(peer, inbox.session.remote, units, address))
+                self._handle_echo(peer, message, now)
+            case Nack(batches):
+                self.effects.append(Resend(peer, receive_state.session.remote, batches, address))
             case LocateRequest(key):
-                self._exchange_hints(peer, key, inbox)
-            case Hint(key, location):
-                self._hinted(key, location, now)
+                self._exchange_hints(peer, key, receive_state)
+            case AddressHint(key, location):
+                self._handle_hint(key, location, now)
             case other:
                 assert_never(other)
 
-    def _echoed(self, peer: Peer, echo: Echo, now: float) -> None:
+    def _handle_echo(self, peer: Peer, echo: Echo, now: float) -> None:
         peer.supports_trials = echo.supports_trials
-        peer.probes.echoed(echo.number, now)
-        peer.sizes.passed(echo.size)
+        peer.probes.record_echo(echo.number, now)
+        peer.mtu_search.record_success(echo.size)
 
-    def _exchange_hints(self, requester: Peer, key: Key, inbox: Inbox) -> None:
+    def _exchange_hints(self, requester: Peer, key: Key, receive_state: ReceiveState) -> None:
         """Start NAT hole punching between two peers: send each peer the other peer's address."""
         target = self._by_key.get(key)
         if target is None or target is requester or not target.is_direct or not requester.is_direct:
             return
         assert target.address is not None, "an established peer has an address"
         assert requester.address is not None, "an established peer has an address"
-        self._send_control(requester, Hint(key, target.address), inbox)
-        self._send_control(target, Hint(requester.config.key, requester.address))
+        self._send_control(requester, AddressHint(key, target.address), receive_state)
+        self._send_control(target, AddressHint(requester.config.key, requester.address))
 
-    def _hinted(self, key: Key, location: Address, now: float) -> None:
+    def _handle_hint(self, key: Key, location: Address, now: float) -> None:
         peer = self._by_key.get(key)
         if peer is None or not (peer.is_idle or peer.relay is not None or peer.needs_handshake(now)):
             return
-        if location not in peer.hints:
-            peer.hints = (location, *peer.hints)[: limits.MAX_HINTS]
-            peer.attempts, peer.handshake_at = 0, now
+        if location not in peer.address_hints:
+            peer.address_hints = (location, *peer.address_hints)[: limits.MAX_HINTS]
+            peer.attempts = 0
+            peer.handshake_at = now
             self.schedule(peer, now)
 
-    def _locate(self, peer: Peer, now: float) -> None:
+    def _request_peer_address(self, peer: Peer, now: float) -> None:
         peer.located_at = now
         for relay in self.relaying.locators(peer):
             self._send_control(relay, LocateRequest(peer.config.key))
@@ -423,70 +448,74 @@ class SleeveCore:
         """
         assert peer.current is not None, "only established peers are probed"
         peer.probe_number = peer.probe_number + 1 & _LARGEST_NUMBER
-        size = peer.sizes.size if peer.probe_number % 2 == 0 else 0
-        was_lost = peer.probes.lost_in_row
-        peer.probes.sent(peer.probe_number, now)
+        size = peer.mtu_search.size if peer.probe_number % 2 == 0 else 0
+        was_lost = peer.probes.consecutive_losses
+        peer.probes.record_sent(peer.probe_number, now)
         peer.probe_at = now
-        if peer.probes.lost_in_row > was_lost and peer.probe_number % 2 == 1:
+        if peer.probes.consecutive_losses > was_lost and peer.probe_number % 2 == 1:
             # the lost probe is the previous one, which had full size
-            peer.sizes.vanished(now)
+            peer.mtu_search.record_loss(now)
         self._send_control(peer, Probe(size, peer.probe_number, peer.current.session.sent), size=size)
 
-    def _try_sizes(self, peer: Peer, now: float) -> None:
-        for size in peer.sizes.candidates(now):
+    def _probe_path_mtu(self, peer: Peer, now: float) -> None:
+        for size in peer.mtu_search.candidates(now):
             self._send_control(peer, Probe(size, 0, 0), size=size)
 
     # -- relaying ----------------------------------------------------------------------------------------------
 
     def send(self, peer: Peer, datagram: bytes, address: Address) -> None:
         """Send a datagram to a peer, directly or through a relay."""
-        sending = self.relaying.sending(peer, datagram, address)
+        sending = self.relaying.send_effect(peer, datagram, address)
         if sending is not None:
             self.effects.append(sending)
 
     # -- helpers -------------------------------------------------------------------------------------------------
 
-    def _note_authenticated(self, inbox: Inbox, address: Address, now: float, *, is_newest: bool) -> None:
-        peer = inbox.peer
-        if inbox in peer.pending:
-            for forgotten in peer.confirmed(inbox):
-                self._drop(forgotten)
-            self._establish(peer, inbox, address, now)
+    def _note_authenticated(
+        self, receive_state: ReceiveState, address: Address, now: float, *, is_newest: bool
+    ) -> None:
+        peer = receive_state.peer
+        if receive_state in peer.pending:
+            for forgotten in peer.take_confirmed(receive_state):
+                self._drop_session(forgotten)
+            self._establish(peer, receive_state, address, now)
             self._probe(peer, now)
             return
         # Only the current session may change the path: delayed datagrams of an older one must not switch it back.
-        may_roam = inbox is peer.current or (peer.relay is None and relay_of(address) is None)
+        may_roam = receive_state is peer.current or (peer.relay is None and relay_of(address) is None)
         if peer.note_received(address, now, is_newest=is_newest and may_roam):
             self.relaying.note_address(address, peer)
-            self.effects.append(Notice(peer.config.name, "moved", address))
+            self.effects.append(PathEvent(peer.config.name, "moved", address))
 
-    def _send_control(self, peer: Peer, message: Control, inbox: Inbox | None = None, *, size: int = 0) -> None:
-        through = inbox or peer.current
+    def _send_control(
+        self, peer: Peer, message: Control, receive_state: ReceiveState | None = None, *, size: int = 0
+    ) -> None:
+        through = receive_state or peer.current
         if through is None or peer.address is None:
             return
-        self.send(peer, through.session.seal_control(encode_control(message), size), peer.address)
+        self.send(peer, through.session.encrypt_control(encode_control(message), size), peer.address)
 
-    def _number(self) -> int:
+    def _new_session_index(self) -> int:
         """Return an unpredictable session index that is not in use."""
         while True:
-            number = int.from_bytes(self._random(4), "little")
-            if number and number not in self.inboxes and number not in self._initiations:
+            number = int.from_bytes(self._random_bytes(4), "little")
+            if number and number not in self.receive_states and number not in self._initiations:
                 return number
 
-    def _add(self, peer: Peer, session: SleeveSession) -> Inbox:
-        inbox = self.inboxes[session.local] = Inbox(peer, session)
-        return inbox
+    def _add_session(self, peer: Peer, session: SleeveSession) -> ReceiveState:
+        receive_state = self.receive_states[session.local] = ReceiveState(peer, session)
+        return receive_state
 
-    def _drop(self, inbox: Inbox | None) -> None:
-        if inbox is not None:
-            self.inboxes.pop(inbox.session.local, None)
+    def _drop_session(self, receive_state: ReceiveState | None) -> None:
+        if receive_state is not None:
+            self.receive_states.pop(receive_state.session.local, None)
 
     def _forget_initiations(self, peer: Peer) -> None:
         for number in peer.initiations:
             del self._initiations[number]
         peer.initiations.clear()
 
-    def _remove(self, name: str) -> None:
+    def _remove_peer(self, name: str) -> None:
         peer = self.peers.pop(name)
         if self._by_key.get(peer.config.key) is peer:
             del self._by_key[peer.config.key]
@@ -494,5 +523,5 @@ class SleeveCore:
         self._forget_initiations(peer)
         self._trials.forget(peer)
         self.idle.drop_queue(peer)
-        for inbox in peer.inboxes():
-            self._drop(inbox)
+        for receive_state in peer.receive_states():
+            self._drop_session(receive_state)

@@ -16,8 +16,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.peer import Inbox, Peer
-from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_of, via
+from weave.net.sleeve.peer import Peer, ReceiveState
+from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_address, relay_of
 from weave.net.sleeve.relaying import Relaying
 
 QUEUE_FULL = "frames dropped: the queue of a waking link is full"
@@ -53,15 +53,16 @@ class IdleLinks:
             return
         assert peer.current is not None, "an unused link is established"
         if relays := self._relaying.rendezvous():
-            request = peer.current.session.seal_control(encode_control(Probe(0, 0, 0, is_trial=True, is_idle=True)))
-            self._send(peer, request, via(relays[peer.probe_number % len(relays)]))
+            request = peer.current.session.encrypt_control(encode_control(Probe(0, 0, 0, is_trial=True, is_idle=True)))
+            self._send(peer, request, relay_address(relays[peer.probe_number % len(relays)]))
 
-    def accept(self, inbox: Inbox, address: Address, now: float) -> bool:
+    def accept(self, receive_state: ReceiveState, address: Address, now: float) -> bool:
         """Handle an idle request or its confirmation from `address`; return whether the link is now idle."""
-        peer, relay = inbox.peer, relay_of(address)
+        peer = receive_state.peer
+        relay = relay_of(address)
         if relay is None or relay not in self._relaying.rendezvous():
             return False
-        if not peer.is_idle and not (inbox is peer.current and self._is_unused(peer, now)):
+        if not peer.is_idle and not (receive_state is peer.current and self._is_unused(peer, now)):
             return False
         peer.idle_relay = relay
         return True
@@ -73,7 +74,7 @@ class IdleLinks:
             and peer.is_established
             and now - peer.frames_at >= limits.IDLE_AFTER_S
             and peer.probes.rtt_s is not None
-            and not peer.probes.lost_in_row
+            and not peer.probes.consecutive_losses
             and peer.probes.loss <= limits.LOSS_WATCHED
             and not self._relaying.is_relay(peer)
         )
@@ -83,8 +84,10 @@ class IdleLinks:
     def wake(self, peer: Peer, now: float) -> None:
         """Start the handshake of an idle link; do nothing if the link is not idle."""
         if peer.is_idle:
-            peer.idle_relay, peer.is_waking = "", True
-            peer.attempts, peer.handshake_at = 0, now
+            peer.idle_relay = ""
+            peer.is_waking = True
+            peer.attempts = 0
+            peer.handshake_at = now
             self._schedule(peer, now)
 
     def check_relays(self, now: float) -> None:

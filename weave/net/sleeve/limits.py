@@ -7,7 +7,7 @@ REKEY_GRACE_S = 30.0
 """The responder's additional rekey delay, so that the two peers do not rekey at the same time."""
 REJECT_AFTER_S = 300.0
 """Age at which a session is no longer used, even without a successor."""
-REKEY_AFTER_UNITS = 1 << 22
+REKEY_AFTER_BATCHES = 1 << 22
 """The limit of 64 KiB units per key: 2^34 AES-GCM blocks, an attack probability below 2^-57 (RFC 8446, section 5.5)."""
 REPLAY_WINDOW = 2048
 """The size of the anti-replay window, in counters."""
@@ -96,9 +96,11 @@ LEAVE_LOST = 8
 """The number of lost trials at which a peer leaves the direct path: 20% of round trips, or 11% of datagrams."""
 LEAVE_LOST_TIMES = 2
 """How much the loss threshold for a path switch rises for each probe lost only on the relayed path."""
-TRIALS_SPAN, LEAVE_SPANS = 10, 3
+TRIALS_SPAN = 10
+LEAVE_SPANS = 3
 """Losses must occur in 3 of the last spans of 10 trials: one short outage does not change the path."""
-LEAVE_RTT_TIMES, LEAVE_RTT_S = 2.0, 0.005
+LEAVE_RTT_TIMES = 2.0
+LEAVE_RTT_S = 0.005
 """Traffic also switches to the relay if the direct RTT exceeds twice the relayed RTT plus 5 ms."""
 RETURN_TRIALS = 40
 """The number of trials needed to return to a direct path that was left because of its quality."""
@@ -106,8 +108,10 @@ FOUND_TRIALS = 12
 """The number of trials needed to return to a direct path that did not respond at all."""
 RETURN_LOST = 1
 """Additional losses tolerated on the direct path when returning to it: they may be chance."""
-RETURN_RTT_TIMES, RETURN_RTT_S = 1.5, 0.003
-HOLDDOWN_S, HOLDDOWN_MAX_S = 10.0, 600.0
+RETURN_RTT_TIMES = 1.5
+RETURN_RTT_S = 0.003
+HOLDDOWN_S = 10.0
+HOLDDOWN_MAX_S = 600.0
 """The hold-down time before failing back to the direct path. Doubles if the path fails again soon after failback."""
 STEADY_S = 600.0
 """The hold-down time is reset after the direct path has been in use for this long."""
@@ -123,7 +127,7 @@ SIZE_RETRY_S = 60.0
 SIZE_PROBES_LOST = 3
 MAX_FRAGMENTS = 160
 """The maximum number of fragments per frame batch: 64 KiB in datagrams of the smallest size."""
-MAX_UNIT = 66_000
+MAX_BATCH = 66_000
 """The maximum size of an encrypted frame batch: the largest frame of the kernel, its record header, and the tag."""
 AGGREGATE = 16_000
 """The size in bytes at which a batch of small frames is sent. A larger batch would add latency and save little."""

@@ -15,7 +15,7 @@ from types import FrameType
 from weave.addresses import parse_address
 from weave.errors import WeaveError
 from weave.logs import configure
-from weave.net.sleeve.process import Process
+from weave.net.sleeve.process import SleeveProcess
 
 PRIORITY = -10
 """The nice value of the sleeve. All container traffic waits for this process, so it runs before ordinary ones."""
@@ -35,11 +35,11 @@ def main() -> int:
     configure(args.log_level, args.log_format)
     signal.signal(signal.SIGTERM, _exit_on_signal)
     try:
-        process = Process(
+        process = SleeveProcess(
             socket=args.socket,
             device=args.device,
             port=args.port,
-            most=args.most,
+            max_payload=args.most,
             listen=parse_address(args.listen) if args.listen else None,
         )
         raise_priority(os.getpid())

@@ -1,13 +1,9 @@
 """The data types that the router, the sleeve process and the sleeve's state machine exchange."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from weave.net.sleeve.path_quality import PathQuality
-from weave.net.sleeve.protocol.wire import Address, Key, MissingUnit
-
-if TYPE_CHECKING:
-    from weave.net.sleeve.peer import Peer
+from weave.net.sleeve.protocol.wire import Address, Key
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,41 +46,3 @@ class PeerStatus:
     """Quality of the path through the relay, measured simultaneously with the direct path."""
     idle: bool = False
     """The link has no session until the next frame. It counts as established, and shows its last measurements."""
-
-
-@dataclass(frozen=True, slots=True)
-class SendDatagram:
-    """Send a datagram."""
-
-    datagram: bytes
-    address: Address
-
-
-@dataclass(frozen=True, slots=True)
-class Resend:
-    """Asks the I/O layer to retransmit the fragments that a peer requested, if they are still buffered."""
-
-    peer: "Peer"
-    receiver: int
-    units: tuple[MissingUnit, ...]
-    address: Address
-
-
-@dataclass(frozen=True, slots=True)
-class SendQueued:
-    """Asks the I/O layer to send the frame batches that were queued while an idle link was waking."""
-
-    peer: "Peer"
-    batches: tuple[bytes, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Notice:
-    """Log an event, and report it to the router."""
-
-    peer: str
-    event: str
-    address: Address | None
-
-
-Effect = SendDatagram | Resend | SendQueued | Notice

@@ -16,7 +16,8 @@ from enum import IntEnum
 
 from weave.net.sleeve import limits
 
-NEVER, FAR = float("-inf"), float("inf")
+NEVER = float("-inf")
+FAR = float("inf")
 
 
 class PathKind(IntEnum):
@@ -40,7 +41,7 @@ class PathQuality:
         return f"{self.loss:.0%} of round trips are lost{rtt}"
 
 
-class _Pair:
+class _ProbePair:
     """Two path-quality probes that are sent simultaneously, one on each path."""
 
     __slots__ = ("rtts", "sent_at")
@@ -61,11 +62,11 @@ class PathComparison:
     __slots__ = (
         "_holddown_s",
         "_holddown_until",
-        "_leaves",
+        "_is_leaving_direct",
         "_needed",
         "_number",
-        "_open",
         "_pairs",
+        "_pending_pairs",
         "_relays_tried",
         "_returned_at",
         "_sent_at",
@@ -79,12 +80,12 @@ class PathComparison:
         self.is_relayed = False
         """Whether the path through the relay is in use."""
         self._pairs: deque[tuple[float | None, float | None]] = deque(maxlen=limits.TRIALS_KEPT)
-        self._open: dict[int, _Pair] = {}
+        self._pending_pairs: dict[int, _ProbePair] = {}
         self._number = 0
         self._sent_at = NEVER
         self._relays_tried = 0
         """The number of relays tried so far, for choosing the next one round-robin."""
-        self._leaves = False
+        self._is_leaving_direct = False
         """Whether traffic is switching to the relay because the direct path is degraded."""
         self._needed = limits.FOUND_TRIALS
         self._holddown_s = 0.0
@@ -93,64 +94,68 @@ class PathComparison:
 
     # -- events --------------------------------------------------------------------------------------------------
 
-    def use(self, relay: str | None, now: float) -> None:
+    def set_relay(self, relay: str | None, now: float) -> None:
         """Record that the peer is now reached through this relay, or directly (None)."""
-        self._forget()
+        self._clear_samples()
         if relay is None:
             self._returned_at = now
-            self.is_relayed = self._leaves = False
+            self.is_relayed = self._is_leaving_direct = False
             return
         if not self.is_relayed:
-            if self._leaves:
+            if self._is_leaving_direct:
                 was_left_soon = now - self._returned_at < limits.STEADY_S
                 longer_s = 2 * self._holddown_s if was_left_soon else 0.0
                 self._holddown_s = max(limits.HOLDDOWN_S, min(longer_s, limits.HOLDDOWN_MAX_S))
-            self._needed = limits.RETURN_TRIALS if self._leaves else limits.FOUND_TRIALS
-            self._holddown_until = now + (self._holddown_s if self._leaves else 0.0)
-        self.is_relayed, self.relay, self._leaves = True, relay, False
+            self._needed = limits.RETURN_TRIALS if self._is_leaving_direct else limits.FOUND_TRIALS
+            self._holddown_until = now + (self._holddown_s if self._is_leaving_direct else 0.0)
+        self.is_relayed = True
+        self.relay = relay
+        self._is_leaving_direct = False
 
-    def choose(self, relays: list[str], now: float) -> None:
+    def choose_relay(self, relays: list[str], now: float) -> None:
         """Select the relay to compare with the direct path. An unusable relay is replaced."""
         if self.is_relayed:
             return
         if not relays:
             self.relay = ""
-            self._forget()
+            self._clear_samples()
         elif self.relay not in relays:
             self.relay = relays[0]
-            self._forget()
+            self._clear_samples()
         elif self._is_relay_unusable():
             self._relays_tried += 1
             self.relay = relays[self._relays_tried % len(relays)]
-            self._forget()
+            self._clear_samples()
             self._sent_at = now + limits.RELAY_RETRY_S
 
     def start_pair(self, now: float) -> int:
         """Start a pair of path-quality probes, one on each path, and return the pair's sequence number."""
         self._number = self._number + 1 & limits.LARGEST_PAIR
         self._sent_at = now
-        self._open[self._number] = _Pair(now)
+        self._pending_pairs[self._number] = _ProbePair(now)
         return self._number
 
-    def answered(self, number: int, path: PathKind, now: float) -> None:
+    def record_reply(self, number: int, path: PathKind, now: float) -> None:
         """Record the reply to a path-quality probe; ignore a reply after the timeout."""
-        pair = self._open.get(number)
+        pair = self._pending_pairs.get(number)
         if pair is None or now - pair.sent_at > limits.TRIAL_TIMEOUT_S:
             return
         if pair.rtts[path] is None:
             pair.rtts[path] = max(now - pair.sent_at, 1e-6)
         if pair.rtts[1 - path] is not None:
-            self._close(number)
+            self._finish_pair(number)
 
-    def reconcile(self, now: float) -> None:
+    def expire_probes(self, now: float) -> None:
         """Count unanswered path-quality probes as lost once they time out."""
-        for number in [number for number, pair in self._open.items() if now - pair.sent_at > limits.TRIAL_TIMEOUT_S]:
-            self._close(number)
+        for number in [
+            number for number, pair in self._pending_pairs.items() if now - pair.sent_at > limits.TRIAL_TIMEOUT_S
+        ]:
+            self._finish_pair(number)
 
     # -- queries --------------------------------------------------------------------------------------------------
 
     @property
-    def is_unknown(self) -> bool:
+    def lacks_samples(self) -> bool:
         """Return whether the peer is relayed and there are too few probe results to compare the two paths."""
         return self.is_relayed and len(self._pairs) < limits.TRIALS_ENOUGH
 
@@ -171,14 +176,14 @@ class PathComparison:
         if self.is_relayed:
             return self._is_lossier(PathKind.RELAYED) or (now >= self._holddown_until and self._has_recovered())
         is_bad = self._should_leave_direct()
-        self._leaves = self._leaves or is_bad
+        self._is_leaving_direct = self._is_leaving_direct or is_bad
         return is_bad
 
     def quality_of(self, path: PathKind) -> PathQuality | None:
         """Return the recent measurements of a path; None while there are too few."""
         if len(self._pairs) < limits.TRIALS_ENOUGH:
             return None
-        return PathQuality(self._lost(path) / len(self._pairs), self._least(path, limits.TRIALS_KEPT))
+        return PathQuality(self._lost(path) / len(self._pairs), self._min_rtt_s(path, limits.TRIALS_KEPT))
 
     # -- the rules ------------------------------------------------------------------------------------------------
 
@@ -194,7 +199,8 @@ class PathComparison:
 
     def _is_lossier(self, path: PathKind) -> bool:
         """Return whether a path has significantly and persistently higher loss than the other path."""
-        lost, other = self._lost_alone(path), self._lost_alone(PathKind(1 - path))
+        lost = self._lost_alone(path)
+        other = self._lost_alone(PathKind(1 - path))
         return (
             lost >= limits.LEAVE_LOST + limits.LEAVE_LOST_TIMES * other
             and self._spans_with_losses(path) >= limits.LEAVE_SPANS
@@ -207,11 +213,12 @@ class PathComparison:
         latest = list(self._pairs)[-self._needed :]
         direct, through = (sum(map(_is_lost_alone(path), latest)) for path in PathKind)
         spare = limits.RETURN_LOST if self._needed == limits.RETURN_TRIALS else 0
-        return direct <= through + spare and self._is_near(self._needed)
+        return direct <= through + spare and self._has_similar_rtt(self._needed)
 
     def _is_relay_unusable(self) -> bool:
         """Return whether to try another relay."""
-        count, through = len(self._pairs), self._lost(PathKind.RELAYED)
+        count = len(self._pairs)
+        through = self._lost(PathKind.RELAYED)
         if count >= limits.TRIALS_ENOUGH and 2 * through >= count and through >= self._lost(PathKind.DIRECT):
             return True
         is_degraded = self._lost(PathKind.DIRECT) or self._is_slow(limits.TRIALS_FEW)
@@ -228,21 +235,21 @@ class PathComparison:
         return (
             len(few) == enough
             and all(direct is not None for direct, _ in few)
-            and (self._is_near(limits.TRIALS_FEW) or self._lost(PathKind.RELAYED) > limits.RETURN_LOST)
+            and (self._has_similar_rtt(limits.TRIALS_FEW) or self._lost(PathKind.RELAYED) > limits.RETURN_LOST)
         )
 
     def _is_slow(self, count: int) -> bool:
         """Return whether the direct path was much slower than the relayed path in their last `count` probes."""
-        direct_s, through_s = (self._least(path, count) for path in PathKind)
+        direct_s, through_s = (self._min_rtt_s(path, count) for path in PathKind)
         return (
             direct_s is not None
             and through_s is not None
             and direct_s > limits.LEAVE_RTT_TIMES * through_s + limits.LEAVE_RTT_S
         )
 
-    def _is_near(self, count: int) -> bool:
+    def _has_similar_rtt(self, count: int) -> bool:
         """Return whether the direct path was about as fast as the relayed path in their last `count` probes."""
-        direct_s, through_s = (self._least(path, count) for path in PathKind)
+        direct_s, through_s = (self._min_rtt_s(path, count) for path in PathKind)
         return direct_s is not None and (
             through_s is None or direct_s <= limits.RETURN_RTT_TIMES * through_s + limits.RETURN_RTT_S
         )
@@ -253,14 +260,14 @@ class PathComparison:
     def _lost_alone(self, path: PathKind) -> int:
         return sum(map(_is_lost_alone(path), self._pairs))
 
-    def _least(self, path: PathKind, count: int) -> float | None:
+    def _min_rtt_s(self, path: PathKind, count: int) -> float | None:
         """Return a path's lowest RTT in its last `count` probes; None if all those probes were lost."""
         return min((rtt for pair in list(self._pairs)[-count:] if (rtt := pair[path]) is not None), default=None)
 
-    def _close(self, number: int) -> None:
-        direct, through = self._open.pop(number).rtts
+    def _finish_pair(self, number: int) -> None:
+        direct, through = self._pending_pairs.pop(number).rtts
         self._pairs.append((direct, through))
 
-    def _forget(self) -> None:
+    def _clear_samples(self) -> None:
         self._pairs.clear()
-        self._open.clear()
+        self._pending_pairs.clear()

@@ -16,12 +16,12 @@ from collections.abc import Iterable
 from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import FAR, NEVER, PathComparison, PathKind
-from weave.net.sleeve.probe_stats import ProbeStats, SizeSearch
+from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
 from weave.net.sleeve.protocol.handshake import Initiation
 from weave.net.sleeve.protocol.reassembly import Reassembly
-from weave.net.sleeve.protocol.recovery import Recovery
+from weave.net.sleeve.protocol.recovery import LossRecovery
 from weave.net.sleeve.protocol.session import SleeveSession
-from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, relay_of, short
+from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, relay_id_of, relay_of
 
 
 class ReorderBuffer:
@@ -30,44 +30,44 @@ class ReorderBuffer:
     Without this buffer, the containers' TCP connections would treat the late frames as lost and halve their rate.
     """
 
-    __slots__ = ("_held_bytes", "passed", "until", "waiting")
+    __slots__ = ("_queued_bytes", "deadline", "skipped_through", "waiting")
 
     def __init__(self) -> None:
-        self.until = float("inf")
+        self.deadline = float("inf")
         """The deadline at which all buffered frame batches are delivered, even with gaps."""
-        self.passed = -1
+        self.skipped_through = -1
         """Missing frame batches up to this counter are no longer waited for."""
         self.waiting: dict[int, bytes] = {}
         """The waiting frame batches, by counter."""
-        self._held_bytes = 0
+        self._queued_bytes = 0
 
-    def hold(self, counter: int, plain: bytes, now: float, rtt_s: float) -> None:
+    def add(self, counter: int, plaintext: bytes, now: float, rtt_s: float) -> None:
         """Buffer an out-of-order frame batch."""
         if not self.waiting:
-            self.until = now + min(limits.HOLD_MAX_S, limits.HOLD_S + 1.5 * rtt_s)
-        self.waiting[counter] = plain
-        self._held_bytes += len(plain)
-        if self._held_bytes > limits.HOLD_BYTES:
-            self.until = now
+            self.deadline = now + min(limits.HOLD_MAX_S, limits.HOLD_S + 1.5 * rtt_s)
+        self.waiting[counter] = plaintext
+        self._queued_bytes += len(plaintext)
+        if self._queued_bytes > limits.HOLD_BYTES:
+            self.deadline = now
 
     def release(self, oldest_missing: int | None, now: float) -> list[bytes]:
         """Return the frame batches that can now be delivered in sequence order."""
-        is_over = now >= self.until
+        is_over = now >= self.deadline
         ready = [
             counter for counter in sorted(self.waiting) if is_over or oldest_missing is None or counter < oldest_missing
         ]
         if is_over and ready:
-            self.passed = ready[-1]
+            self.skipped_through = ready[-1]
         released = [self.waiting.pop(counter) for counter in ready]
-        self._held_bytes -= sum(map(len, released))
+        self._queued_bytes -= sum(map(len, released))
         if not self.waiting:
-            self.until = float("inf")
+            self.deadline = float("inf")
         elif released:
-            self.until = max(self.until, now + limits.HOLD_S)
+            self.deadline = max(self.deadline, now + limits.HOLD_S)
         return released
 
 
-class Inbox:
+class ReceiveState:
     """The receive state of one session."""
 
     __slots__ = ("peer", "reassembly", "recovery", "reorder_buffer", "session")
@@ -75,8 +75,8 @@ class Inbox:
     def __init__(self, peer: "Peer", session: SleeveSession) -> None:
         self.peer = peer
         self.session = session
-        self.reassembly = Reassembly(session.seen)
-        self.recovery = Recovery(session.seen, self.reassembly)
+        self.reassembly = Reassembly(session.replay_window)
+        self.recovery = LossRecovery(session.replay_window, self.reassembly)
         self.reorder_buffer = ReorderBuffer()
 
 
@@ -84,8 +84,9 @@ class Peer:
     """One peer and the path to it."""
 
     __slots__ = (
-        "_most",
+        "_max_payload",
         "address",
+        "address_hints",
         "attempts",
         "comparison",
         "config",
@@ -95,11 +96,11 @@ class Peer:
         "direct_at",
         "frames_at",
         "handshake_at",
-        "hints",
         "idle_relay",
         "initiations",
         "is_waking",
         "located_at",
+        "mtu_search",
         "pending",
         "previous",
         "probe_at",
@@ -107,25 +108,24 @@ class Peer:
         "probes",
         "received",
         "received_at",
+        "relay_id",
         "scheduled_at",
         "sent",
-        "short",
-        "sizes",
         "supports_trials",
         "trial_at",
         "unanswered_since",
     )
 
-    def __init__(self, config: PeerConfig, most: int) -> None:
+    def __init__(self, config: PeerConfig, max_payload: int) -> None:
         self.config = config
-        self.short = short(config.key)
+        self.relay_id = relay_id_of(config.key)
         """The peer's id in the header of relayed datagrams."""
         self.address: Address | None = None
         """The source of the newest authenticated datagram; None before the first."""
-        self.hints: tuple[Address, ...] = ()
-        self.current: Inbox | None = None
-        self.previous: Inbox | None = None
-        self.pending: list[Inbox] = []
+        self.address_hints: tuple[Address, ...] = ()
+        self.current: ReceiveState | None = None
+        self.previous: ReceiveState | None = None
+        self.pending: list[ReceiveState] = []
         """Sessions that the peer initiated and has not yet confirmed by sending a datagram."""
         self.initiations: dict[int, Initiation] = {}
         self.attempts = 0
@@ -145,8 +145,8 @@ class Peer:
         self.scheduled_at = FAR
         """When the core handles this peer's timers next."""
         self.probes = ProbeStats()
-        self._most = most
-        self.sizes = SizeSearch(most)
+        self._max_payload = max_payload
+        self.mtu_search = PathMtuSearch(max_payload)
         self.comparison = PathComparison()
         self.supports_trials = False
         """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
@@ -177,23 +177,25 @@ class Peer:
     @property
     def is_direct(self) -> bool:
         """Return whether the peer has a session and answers probes on the direct path, without a relay."""
-        return self.is_established and self.relay is None and self.probes.lost_in_row < limits.PROBES_LOST
+        return self.is_established and self.relay is None and self.probes.consecutive_losses < limits.PROBES_LOST
 
     @property
     def relay(self) -> str | None:
         """Return this peer's relay; None if this peer is directly reachable or unreachable."""
         return None if self.address is None else relay_of(self.address)
 
-    def inboxes(self) -> list[Inbox]:
+    def receive_states(self) -> list[ReceiveState]:
         """Return the receive state of the current, previous and pending sessions."""
-        return [inbox for inbox in (self.current, self.previous, *self.pending) if inbox is not None]
+        return [
+            receive_state for receive_state in (self.current, self.previous, *self.pending) if receive_state is not None
+        ]
 
-    def candidates(self) -> tuple[Address, ...]:
+    def candidate_addresses(self) -> tuple[Address, ...]:
         """Return the addresses at which to try to reach the peer.
 
         The current address comes first, then the addresses for NAT hole punching, then the configured addresses.
         """
-        known: Iterable[Address | None] = (self.address, *self.hints, *self.config.addresses)
+        known: Iterable[Address | None] = (self.address, *self.address_hints, *self.config.addresses)
         return tuple(dict.fromkeys(location for location in known if location is not None))[: limits.MAX_CANDIDATES]
 
     def needs_handshake(self, now: float) -> bool:
@@ -201,55 +203,58 @@ class Peer:
         current = self.current
         if current is None:
             return not self.is_idle
-        return self.probes.lost_in_row >= limits.PROBES_LOST or current.session.needs_rekey(now)
+        return self.probes.consecutive_losses >= limits.PROBES_LOST or current.session.needs_rekey(now)
 
     def next_attempt(self, now: float, jitter: float) -> None:
         """Count a handshake attempt and schedule the retry."""
-        least = limits.HANDSHAKE_ROUND_TRIPS * self.probes.latest_s
+        least = limits.HANDSHAKE_ROUND_TRIPS * self.probes.latest_rtt_s
         wait = min(max(limits.HANDSHAKE_RETRY_S * 2 ** min(self.attempts, 10), least), limits.HANDSHAKE_RETRY_MAX_S)
         self.attempts += 1
         self.handshake_at = now + wait * (1.0 + limits.HANDSHAKE_JITTER * jitter)
 
-    def keep(self, initiation: Initiation) -> list[int]:
+    def add_initiation(self, initiation: Initiation) -> list[int]:
         """Store a pending handshake initiation; return the indexes of evicted initiations."""
         dropped = list(self.initiations)[: max(0, len(self.initiations) + 1 - limits.MAX_INITIATIONS)]
         for number in dropped:
             del self.initiations[number]
-        self.initiations[initiation.local] = initiation
+        self.initiations[initiation.local_index] = initiation
         return dropped
 
-    def offer(self, inbox: Inbox) -> Inbox | None:
+    def add_pending(self, receive_state: ReceiveState) -> ReceiveState | None:
         """Store a pending session that the peer initiated; return the evicted session, if any."""
-        self.pending.append(inbox)
+        self.pending.append(receive_state)
         return self.pending.pop(0) if len(self.pending) > limits.MAX_INITIATIONS else None
 
-    def confirmed(self, inbox: Inbox) -> list[Inbox]:
+    def take_confirmed(self, receive_state: ReceiveState) -> list[ReceiveState]:
         """Record that the peer has used a pending session; remove and return the older pending sessions.
 
         Newer pending sessions are kept, because the peer may have initiated them while its datagram for this session
         was in transit.
         """
-        at = self.pending.index(inbox)
+        at = self.pending.index(receive_state)
         dropped = self.pending[:at]
         del self.pending[: at + 1]
         return dropped
 
-    def promote(self, inbox: Inbox) -> Inbox | None:
+    def promote(self, receive_state: ReceiveState) -> ReceiveState | None:
         """Encrypt with this session from now on; the replaced session becomes receive-only.
 
         Only one receive-only session is kept. Return the evicted one, if any.
         """
         dropped = None if self.is_idle or self.is_waking else self.demote(self.current)
-        self.current, self.idle_relay, self.is_waking = inbox, "", False
+        self.current = receive_state
+        self.idle_relay = ""
+        self.is_waking = False
         self.attempts = 0
         self.unanswered_since = None
         self.probes.reset_losses()
-        self.probes.waiting.clear()
+        self.probes.unanswered.clear()
         return dropped
 
-    def demote(self, inbox: Inbox | None) -> Inbox | None:
+    def demote(self, receive_state: ReceiveState | None) -> ReceiveState | None:
         """Make a session receive-only; return the previous receive-only session, which the caller must close."""
-        dropped, self.previous = self.previous, inbox
+        dropped = self.previous
+        self.previous = receive_state
         return dropped
 
     def note_received(self, address: Address, now: float, *, is_newest: bool) -> bool:
@@ -258,11 +263,12 @@ class Peer:
         self.unanswered_since = None
         if not is_newest or address == self.address:
             return False
-        before, self.address = self.relay, address
+        before = self.relay
+        self.address = address
         if before != self.relay:
             # the relay header takes some room in each datagram
-            self.sizes = SizeSearch(self._most, RELAY_BYTES if self.relay is not None else 0)
-            self.comparison.use(self.relay, now)
+            self.mtu_search = PathMtuSearch(self._max_payload, RELAY_BYTES if self.relay is not None else 0)
+            self.comparison.set_relay(self.relay, now)
             self.trial_at = now
         return True
 
@@ -283,17 +289,17 @@ class Peer:
         if not self.is_established:
             return FAR
         suspect_at = FAR if self.unanswered_since is None else self.unanswered_since + limits.UNANSWERED_AFTER_S
-        if self.probes.lost_in_row or suspect_at <= now:
+        if self.probes.consecutive_losses or suspect_at <= now:
             return self.probe_at + limits.PROBE_UNANSWERED_S
         is_watched = self.is_busy(now) or self.probes.loss > limits.LOSS_WATCHED
         regular = self.probe_at + (limits.PROBE_BUSY_S if is_watched else limits.PROBE_IDLE_S)
         return min(regular, suspect_at)
 
-    def due(self, now: float) -> float:
+    def next_timer_at(self, now: float) -> float:
         """Return the time at which this peer's next timer is due."""
         if self.is_idle:
-            return min((inbox.session.expires_at for inbox in self.inboxes()), default=FAR)
-        due = min(self.probe_due(now), self.sizes.deadline() if self.is_established else FAR)
+            return min((receive_state.session.expires_at for receive_state in self.receive_states()), default=FAR)
+        due = min(self.probe_due(now), self.mtu_search.deadline() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.trial_at)
         if self.relay is not None and not self.supports_trials:
@@ -306,7 +312,7 @@ class Peer:
     def status(self) -> PeerStatus:
         """Return the state of the path to this peer, for the sleeve's status report to the router."""
         is_idle = self.is_idle or self.is_queueing
-        is_up = is_idle or (self.is_established and self.probes.lost_in_row < limits.PROBES_LOST)
+        is_up = is_idle or (self.is_established and self.probes.consecutive_losses < limits.PROBES_LOST)
         direct, through = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
         return PeerStatus(
             self.config.name,
@@ -314,7 +320,7 @@ class Peer:
             None if self.relay is not None else self.address,
             self.probes.rtt_s,
             self.probes.loss,
-            self.sizes.size,
+            self.mtu_search.size,
             self.sent,
             self.received,
             self.relay or "",

@@ -6,70 +6,71 @@ from weave.net.sleeve import limits
 class ProbeStats:
     """The smoothed RTT and packet loss of one path."""
 
-    __slots__ = ("_loss_before", "latest_s", "loss", "lost_in_row", "rtt_s", "waiting")
+    __slots__ = ("_loss_before", "consecutive_losses", "latest_rtt_s", "loss", "rtt_s", "unanswered")
 
     def __init__(self) -> None:
         self.rtt_s: float | None = None
-        self.latest_s = 0.0
+        self.latest_rtt_s = 0.0
         """The latest RTT sample from a probe or a handshake; the only estimate before the first echo."""
         self.loss = 0.0
         """The fraction of unanswered probes, as a moving average that excludes past outages."""
-        self.lost_in_row = 0
+        self.consecutive_losses = 0
         self._loss_before = 0.0
         """The loss as of the last echo."""
-        self.waiting: dict[int, float] = {}
+        self.unanswered: dict[int, float] = {}
         """When each unanswered probe was sent, by its number."""
 
-    def sent(self, number: int, now: float) -> None:
+    def record_sent(self, number: int, now: float) -> None:
         """Record a probe that is being sent; count earlier probes that timed out as lost."""
         timeout_s = self.echo_timeout_s()
-        for other, at in list(self.waiting.items()):
+        for other, at in list(self.unanswered.items()):
             if now - at > timeout_s:
-                del self.waiting[other]
+                del self.unanswered[other]
                 self._count(1.0)
-                self.lost_in_row += 1
-        self.waiting[number] = now
+                self.consecutive_losses += 1
+        self.unanswered[number] = now
 
-    def echoed(self, number: int, now: float) -> None:
+    def record_echo(self, number: int, now: float) -> None:
         """Record an echo reply, unless the probe has timed out."""
-        at = self.waiting.pop(number, None)
+        at = self.unanswered.pop(number, None)
         if at is None:
             return
         self.reset_losses()
         self._count(0.0)
         self._loss_before = self.loss
-        sample = self.latest_s = max(now - at, 1e-6)
+        sample = self.latest_rtt_s = max(now - at, 1e-6)
         self.rtt_s = sample if self.rtt_s is None else self.rtt_s + limits.RTT_WEIGHT * (sample - self.rtt_s)
 
     def reset_losses(self) -> None:
         """Reset the loss tracking, because the path is responding again."""
-        if self.lost_in_row >= limits.PROBES_LOST:
+        if self.consecutive_losses >= limits.PROBES_LOST:
             self.loss = self._loss_before
-        self.lost_in_row = 0
+        self.consecutive_losses = 0
 
     def echo_timeout_s(self) -> float:
         """Return how long to wait for an echo."""
-        return max(limits.PROBE_UNANSWERED_S * 0.9, 3 * (self.latest_s if self.rtt_s is None else self.rtt_s))
+        return max(limits.PROBE_UNANSWERED_S * 0.9, 3 * (self.latest_rtt_s if self.rtt_s is None else self.rtt_s))
 
     def _count(self, lost: float) -> None:
         self.loss += limits.LOSS_WEIGHT * (lost - self.loss)
 
 
-class SizeSearch:
+class PathMtuSearch:
     """Path MTU discovery by padded probes; falls back to a safe size when the current size stops working.
 
     On a relayed path, each size is reduced by the length of the relay header. Datagrams then have the same size on the
     wire on the direct and the relayed path, so the same receive buffers fit both.
     """
 
-    __slots__ = ("_candidates", "_first", "_retry_at", "_sizes", "lost_in_row", "most", "size")
+    __slots__ = ("_candidates", "_first", "_retry_at", "_sizes", "consecutive_losses", "max_payload", "size")
 
-    def __init__(self, most: int, around: int = 0) -> None:
-        self._sizes, self._first = tuple(size - around for size in limits.SIZES), limits.FIRST_SIZE - around
-        self.most = most - around
+    def __init__(self, max_payload: int, overhead: int = 0) -> None:
+        self._sizes = tuple(size - overhead for size in limits.SIZES)
+        self._first = limits.FIRST_SIZE - overhead
+        self.max_payload = max_payload - overhead
         """The largest size that the local interface can send."""
-        self.size = min(self._first, self.most)
-        self.lost_in_row = 0
+        self.size = min(self._first, self.max_payload)
+        self.consecutive_losses = 0
         self._candidates: list[int] = []
         self._retry_at = 0.0
 
@@ -78,13 +79,14 @@ class SizeSearch:
         if now < self._retry_at:
             return []
         if not self._candidates:
-            larger = [size for size in self._sizes if self.size < size <= self.most]
+            larger = [size for size in self._sizes if self.size < size <= self.max_payload]
             self._candidates = larger * 2
             if not larger:
                 self._retry_at = now + limits.SIZE_RETRY_S
                 return []
         half = len(self._candidates) // 2 or 1
-        tried, self._candidates = self._candidates[:half], self._candidates[half:]
+        tried = self._candidates[:half]
+        self._candidates = self._candidates[half:]
         self._retry_at = now + (limits.SIZE_REPEAT_S if self._candidates else limits.SIZE_RETRY_S)
         return tried
 
@@ -92,19 +94,19 @@ class SizeSearch:
         """Return the time of the next path MTU probe."""
         return self._retry_at
 
-    def passed(self, size: int) -> bool:
+    def record_success(self, size: int) -> bool:
         """Record a successful path MTU probe of this size; return whether the datagram size was raised."""
         if size >= self.size:
-            self.lost_in_row = 0
-        if self.size < size <= self.most:
+            self.consecutive_losses = 0
+        if self.size < size <= self.max_payload:
             self.size = size
             return True
         return False
 
-    def vanished(self, now: float) -> bool:
+    def record_loss(self, now: float) -> bool:
         """Record a lost full-size probe (possible MTU black hole); return whether the datagram size was reduced."""
-        self.lost_in_row += 1
-        if self.lost_in_row < limits.SIZE_PROBES_LOST:
+        self.consecutive_losses += 1
+        if self.consecutive_losses < limits.SIZE_PROBES_LOST:
             return False
         return self.shrink(now)
 
@@ -113,6 +115,8 @@ class SizeSearch:
         floor = self._first if self.size > self._first else self._sizes[0]
         if floor >= self.size:
             return False
-        self.size, self.lost_in_row, self._candidates = floor, 0, []
+        self.size = floor
+        self.consecutive_losses = 0
+        self._candidates = []
         self._retry_at = now
         return True

@@ -20,9 +20,9 @@ from weave.net.sleeve.control.control_socket import ControlSocket
 from weave.net.sleeve.control.messages import (
     VERSION,
     Keys,
-    Macs,
+    MacUpdate,
     Message,
-    Peers,
+    PeerList,
     ProcessInfo,
     Quit,
     Status,
@@ -30,12 +30,13 @@ from weave.net.sleeve.control.messages import (
     peers_messages,
 )
 from weave.net.sleeve.core import SleeveCore
+from weave.net.sleeve.effects import PathEvent, Resend, SendDatagram, SendQueued
 from weave.net.sleeve.io import tap
 from weave.net.sleeve.io.fast_path import FastPath
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.model import Notice, PeerConfig, Resend, SendDatagram, SendQueued
+from weave.net.sleeve.model import PeerConfig
 from weave.noise.keys import KeyPair
 
 log = logging.getLogger("weave.sleeve")
@@ -45,11 +46,11 @@ _FLUSH_RETRY_S = 0.01
 """The retry delay for writing to a router whose socket buffer is full."""
 
 
-class Process:
+class SleeveProcess:
     """The sleeve's event loop: owns the file descriptors and passes their events to `SleeveCore`."""
 
-    def __init__(self, *, socket: Path, device: str, listen: IPAddress | None, port: int, most: int) -> None:
-        self._most = most
+    def __init__(self, *, socket: Path, device: str, listen: IPAddress | None, port: int, max_payload: int) -> None:
+        self._max_payload = max_payload
         self._control_socket = ControlSocket(socket, self._greeting)
         self._sockets = UdpSockets(listen, port)
         self._tap, self._accepts_large_udp = tap.attach(device)
@@ -85,9 +86,9 @@ class Process:
         if self._fast_path is None or now < self._fast_path.paused_until:
             return self._poll.poll(max(0.0, deadline - now))
         has_others = self._fast_path.forward(deadline)
-        return [ready for ready in self._poll.poll(0) if not self._carries_frames(ready[0])] if has_others else []
+        return [ready for ready in self._poll.poll(0) if not self._is_data_descriptor(ready[0])] if has_others else []
 
-    def _carries_frames(self, descriptor: int) -> bool:
+    def _is_data_descriptor(self, descriptor: int) -> bool:
         return descriptor == self._tap or descriptor in self._receivers
 
     def _next_deadline(self) -> float:
@@ -95,16 +96,17 @@ class Process:
         if self._core is not None:
             deadline = min(deadline, self._core.deadline())
             for receiver in self._receivers.values():
-                deadline = min(deadline, receiver.held_until)
+                deadline = min(deadline, receiver.partial_deadline)
         return deadline
 
     def _handle(self, ready: list[tuple[int, int]], now: float) -> None:
         """Forward frames first, then run timers, then serve the control socket."""
-        has_frames, has_control = False, now >= self._control_at
+        has_frames = False
+        has_control = now >= self._control_at
         for descriptor, _ in ready:
             receiver = self._receivers.get(descriptor)
             if receiver is not None:
-                receiver.pump(now)
+                receiver.process_queued(now)
             if receiver is not None or descriptor == self._tap:
                 has_frames = True
             else:
@@ -113,7 +115,7 @@ class Process:
             if has_frames:
                 # The kernel answers pings and acknowledges data during the write to the TAP device, so a reply is often
                 # queued already: read the device without calling `epoll` first.
-                self._sender.pump(now)
+                self._sender.process_queued(now)
                 # Let the process that the frames woke up run before the timers.
                 os.sched_yield()
             self._run_timers(self._core, now)
@@ -127,20 +129,21 @@ class Process:
     def _run_timers(self, core: SleeveCore, now: float) -> None:
         if core.deadline() <= now:
             core.tick(now)
-            self._release_held_units(core, now)
+            self._release_reordered_batches(core, now)
         for receiver in self._receivers.values():
-            if receiver.held_until <= now:
+            if receiver.partial_deadline <= now:
                 receiver.flush_partial(now)
 
-    def _release_held_units(self, core: SleeveCore, now: float) -> None:
+    def _release_reordered_batches(self, core: SleeveCore, now: float) -> None:
         """Deliver the frame batches whose reorder timeout has expired."""
         receiver = next(iter(self._receivers.values()))
-        for inbox in core.incomplete.values():
-            if inbox.reorder_buffer.waiting:
-                receiver.release(inbox, now)
+        for receive_state in core.incomplete.values():
+            if receive_state.reorder_buffer.waiting:
+                receiver.release(receive_state, now)
 
     def _apply_effects(self, core: SleeveCore, sender: Sender, now: float) -> None:
-        effects, core.effects = core.effects, []
+        effects = core.effects
+        core.effects = []
         for effect in effects:
             match effect:
                 case SendDatagram(datagram, address):
@@ -149,7 +152,7 @@ class Process:
                     sender.resend(effect)
                 case SendQueued():
                     sender.send_queued(effect, now)
-                case Notice(peer, event, address):
+                case PathEvent(peer, event, address):
                     log.info("path to a peer changed", extra=fields(peer=peer, event=event, address=address))
                     self._has_changes = True
 
@@ -184,24 +187,25 @@ class Process:
         match message:
             case Keys(static, psks):
                 self._set_keys(static, psks)
-            case Peers(peers, is_all):
+            case PeerList(peers, is_all):
                 self._peers += peers
                 if is_all:
-                    complete, self._peers = self._peers, []
+                    complete = self._peers
+                    self._peers = []
                     if self._core is not None:
                         self._core.set_peers(complete, now)
-            case Macs():
+            case MacUpdate():
                 self._update_macs(message)
             case Quit():
                 self._is_running = False
             case ProcessInfo() | Status():
                 log.warning("ignored an unexpected control message from the router")
 
-    def _update_macs(self, message: Macs) -> None:
-        if message.is_fresh:
+    def _update_macs(self, message: MacUpdate) -> None:
+        if message.replaces_all:
             self._macs.clear()
         if self._fast_path is not None:
-            self._fast_path.forget_macs()
+            self._fast_path.flush_macs()
         for mac, name in message.macs:
             if not name:
                 self._macs.pop(mac, None)
@@ -216,11 +220,13 @@ class Process:
             for descriptor in (self._tap, *self._udp_descriptors()):
                 self._poll.register(descriptor, select.EPOLLIN)
         self._static = static
-        core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._most)
+        core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._max_payload)
         sender = self._sender = Sender(core, self._sockets, self._tap)
         sender.macs = self._macs
         self._receivers = {
-            descriptor: Receiver(core, self._sockets, descriptor, self._tap, self._most, merges=self._accepts_large_udp)
+            descriptor: Receiver(
+                core, self._sockets, descriptor, self._tap, self._max_payload, supports_udp_gso=self._accepts_large_udp
+            )
             for descriptor in self._udp_descriptors()
         }
         if self._fast_path is not None:
@@ -232,14 +238,18 @@ class Process:
             self._receivers,
             tap=self._tap,
             poll=self._poll.fileno(),
-            most=self._most,
-            merges=self._accepts_large_udp,
+            max_payload=self._max_payload,
+            supports_udp_gso=self._accepts_large_udp,
         )
 
     def _greeting(self) -> list[Message]:
         """Return the messages for a router that connects: the current configuration, then the version and pid."""
         peers = [] if self._core is None else [peer.config for peer in self._core.peers.values()]
-        return [*peers_messages(peers), *macs_messages(self._macs, is_fresh=True), ProcessInfo(VERSION, os.getpid())]
+        return [
+            *peers_messages(peers),
+            *macs_messages(self._macs, replaces_all=True),
+            ProcessInfo(VERSION, os.getpid()),
+        ]
 
     def _report(self, now: float) -> None:
         """Send the status to every router, once a second and after each change."""
@@ -247,7 +257,8 @@ class Process:
             return
         if not self._has_changes and now - self._reported_at < limits.STATUS_INTERVAL_S:
             return
-        self._has_changes, self._reported_at = False, now
+        self._has_changes = False
+        self._reported_at = now
         status = Status(tuple(self._core.statuses()), self._counters(), has_fast_path=self._fast_path is not None)
         if not self._control_socket.send_to_all(status):
             self._disconnected_at = now
@@ -258,8 +269,10 @@ class Process:
         total = self._core.refused + self._sender.counters
         for receiver in self._receivers.values():
             total += receiver.counters
-        total["units asked for again"] = sum(inbox.recovery.requests for inbox in self._core.inboxes.values())
-        total["units lost"] = sum(inbox.recovery.lost for inbox in self._core.inboxes.values())
+        total["units asked for again"] = sum(
+            receive_state.recovery.requests for receive_state in self._core.receive_states.values()
+        )
+        total["units lost"] = sum(receive_state.recovery.lost for receive_state in self._core.receive_states.values())
         return dict(total)
 
     def _udp_descriptors(self) -> list[int]:

@@ -8,10 +8,19 @@ from collections import Counter
 from collections.abc import Mapping
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.model import SendDatagram
+from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.path_quality import FAR
 from weave.net.sleeve.peer import Peer
-from weave.net.sleeve.protocol.wire import RELAY_BYTES, RELAY_HEAD, Address, Key, Kind, relay_of, short, via
+from weave.net.sleeve.protocol.wire import (
+    RELAY_BYTES,
+    RELAY_HEAD,
+    Address,
+    DatagramType,
+    Key,
+    relay_address,
+    relay_id_of,
+    relay_of,
+)
 
 LOSSY = 0.05
 """A relay that loses more than this share of its probes is tried last."""
@@ -21,28 +30,28 @@ class Relaying:
     """Finds a peer by its UDP address or by its id in a relay header, and routes relayed datagrams."""
 
     def __init__(self, own_key: Key, peers: Mapping[str, Peer], refused: Counter[str]) -> None:
-        self._short = short(own_key)
+        self._own_id = relay_id_of(own_key)
         self._peers = peers
         self._refused = refused
-        self._by_short: dict[bytes, Peer] = {}
-        self._at: dict[Address, Peer] = {}
+        self._by_relay_id: dict[bytes, Peer] = {}
+        self._by_address: dict[Address, Peer] = {}
         """The peer that last sent from each address. Entries may be stale: the peer may have moved or been removed."""
 
     def add(self, peer: Peer) -> None:
         """Start relaying datagrams to this peer."""
-        self._by_short[peer.short] = peer
+        self._by_relay_id[peer.relay_id] = peer
 
     def remove(self, peer: Peer) -> None:
         """Stop relaying to this peer."""
-        self._by_short.pop(peer.short, None)
+        self._by_relay_id.pop(peer.relay_id, None)
 
     def note_address(self, address: Address, peer: Peer) -> None:
         """Record which peer sends from this address; prune stale addresses if too many are recorded."""
-        self._at[address] = peer
-        if len(self._at) > 2 * limits.MAX_PEERS:
-            self._at = {other.address: other for other in self._peers.values() if other.address is not None}
+        self._by_address[address] = peer
+        if len(self._by_address) > 2 * limits.MAX_PEERS:
+            self._by_address = {other.address: other for other in self._peers.values() if other.address is not None}
 
-    def sending(self, peer: Peer, datagram: bytes, address: Address) -> SendDatagram | None:
+    def send_effect(self, peer: Peer, datagram: bytes, address: Address) -> SendDatagram | None:
         """Return the `SendDatagram` for a datagram to `peer`, with a relay header if the path is relayed.
 
         Return None if the relay is unreachable.
@@ -50,18 +59,18 @@ class Relaying:
         name = relay_of(address)
         if name is None:
             return SendDatagram(datagram, address)
-        found = self.through(name, peer)
-        return None if found is None else SendDatagram(found[0] + datagram, found[1])
+        route = self.route_via(name, peer)
+        return None if route is None else SendDatagram(route[0] + datagram, route[1])
 
-    def through(self, name: str, peer: Peer) -> tuple[bytes, Address] | None:
+    def route_via(self, name: str, peer: Peer) -> tuple[bytes, Address] | None:
         """Return the relay header and UDP address for sending to `peer` via relay `name`; None if the relay is down."""
         relay = self._peers.get(name)
         if relay is None or not relay.is_direct:
             return None
         assert relay.address is not None, "an established peer has an address"
-        return RELAY_HEAD.pack(Kind.RELAYED, 1, peer.short, self._short), relay.address
+        return RELAY_HEAD.pack(DatagramType.RELAYED, 1, peer.relay_id, self._own_id), relay.address
 
-    def take(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
+    def handle_relayed(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
         """Process a received datagram that has a relay header.
 
         If the datagram is for this host, return the inner datagram and the address that stands for the relayed path. If
@@ -73,30 +82,31 @@ class Relaying:
         if relay_of(where) is not None:
             return data[RELAY_BYTES:], where
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
-        return SendDatagram(RELAY_HEAD.pack(Kind.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
+        return SendDatagram(RELAY_HEAD.pack(DatagramType.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
 
     def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
         """Return the next hop of a relayed datagram; None to drop the datagram.
 
-        For a datagram that is addressed to this host, return a pseudo-address that names the relay (see `via`). `data`
-        holds the relay header that all `count` datagrams share, and at least one more byte. The source address must
-        belong to an authenticated peer. A datagram is forwarded only if its relay header names that peer as the origin.
+        For a datagram that is addressed to this host, return a pseudo-address that names the relay (see
+        `relay_address`). `data` holds the relay header that all `count` datagrams share, and at least one more byte.
+        The source address must belong to an authenticated peer. A datagram is forwarded only if its relay header names
+        that peer as the origin.
         """
-        sender = self._at.get(address)
+        sender = self._by_address.get(address)
         if (
             sender is None
             or sender.address != address
             or self._peers.get(sender.config.name) is not sender
             or len(data) <= RELAY_BYTES
-            or data[RELAY_BYTES] == Kind.RELAYED
+            or data[RELAY_BYTES] == DatagramType.RELAYED
         ):
             self._refused["relayed datagrams of strangers"] += count
             return None
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
-        if to == self._short:
-            return via(sender.config.name)
-        target = self._by_short.get(to)
-        if not hops or target is None or not target.is_direct or origin != sender.short:
+        if to == self._own_id:
+            return relay_address(sender.config.name)
+        target = self._by_relay_id.get(to)
+        if not hops or target is None or not target.is_direct or origin != sender.relay_id:
             self._refused["relayed datagrams that lead nowhere"] += count
             return None
         return target.address
@@ -142,13 +152,13 @@ class Relaying:
         waking link uses only relays: the peer answers the first copy, and the direct path may work in one direction.
         """
         if peer.is_waking:
-            relays = list(map(via, self.relays(peer)))
-            direct = [address for address in peer.candidates() if relay_of(address) is None]
+            relays = list(map(relay_address, self.relays(peer)))
+            direct = [address for address in peer.candidate_addresses() if relay_of(address) is None]
             return relays if relays and peer.attempts % 2 else [*direct, *relays]
-        if peer.address is not None and peer.relay is not None and peer.probes.lost_in_row < limits.PROBES_LOST:
+        if peer.address is not None and peer.relay is not None and peer.probes.consecutive_losses < limits.PROBES_LOST:
             return [peer.address]
         has_failed = peer.attempts >= limits.RELAY_AFTER_ATTEMPTS
-        return [*peer.candidates(), *map(via, self.relays(peer) if has_failed else ())]
+        return [*peer.candidate_addresses(), *map(relay_address, self.relays(peer) if has_failed else ())]
 
     def is_relay(self, peer: Peer) -> bool:
         """Return whether the given peer is in use as a relay for other peers."""

@@ -26,7 +26,7 @@ from weave.logs import configure, fields
 from weave.names import PeerName
 from weave.net.host import inspection
 from weave.net.model import DatapathConfig
-from weave.net.sleeve.control.command import command
+from weave.net.sleeve.control.command import sleeve_command
 from weave.netlink.connection import Netlink
 
 log = logging.getLogger("weave.sleeve")
@@ -84,8 +84,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             while not should_start(args.socket, config.sleeve):
                 time.sleep(POLL_INTERVAL_S)
             with Netlink() as netlink:
-                most = inspection.largest_payload(netlink, config.devices)
-            run(command(args.socket, config.sleeve, listen, args.port, most))
+                max_payload = inspection.largest_payload(netlink, config.devices)
+            run(sleeve_command(args.socket, config.sleeve, listen, args.port, max_payload))
             time.sleep(POLL_INTERVAL_S)
     except WeaveError as exc:
         sys.stderr.write(f"weave-sleeve: {exc}\n")

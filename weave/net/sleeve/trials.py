@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 from weave.net.sleeve import limits
 from weave.net.sleeve.path_quality import FAR, PathKind
 from weave.net.sleeve.peer import Peer
-from weave.net.sleeve.protocol.wire import Address, Echo, Key, Probe, encode_control, relay_of, via
+from weave.net.sleeve.protocol.wire import Address, Echo, Key, Probe, encode_control, relay_address, relay_of
 from weave.net.sleeve.relaying import LOSSY, Relaying
 
 
-class Trials:
+class PathQualityProber:
     """Schedule the path-quality probes of all peers."""
 
     def __init__(self, own_key: Key, relaying: Relaying, send: Callable[[Peer, bytes, Address], None]) -> None:
@@ -29,42 +29,42 @@ class Trials:
         Return the addresses to which a handshake must be sent to switch paths; empty to stay on the current path.
         """
         comparison = peer.comparison
-        comparison.reconcile(now)
+        comparison.expire_probes(now)
         peer.trial_at = FAR
         if not self._is_compared(peer, now):
             self.forget(peer)
             return ()
         interval_s = self._interval_s(peer, now)
         if comparison.next_at(interval_s) <= now:
-            self._try(peer, now)
+            self._send_pair(peer, now)
         peer.trial_at = comparison.next_at(interval_s)
-        if not self._decides(peer) or peer.handshake_at > now or not comparison.should_switch(now):
+        if not self._is_deciding_peer(peer) or peer.handshake_at > now or not comparison.should_switch(now):
             return ()
-        return direct_addresses(peer) if comparison.is_relayed else [via(comparison.relay)]
+        return direct_addresses(peer) if comparison.is_relayed else [relay_address(comparison.relay)]
 
-    def answered(self, peer: Peer, echo: Echo, now: float) -> None:
+    def record_reply(self, peer: Peer, echo: Echo, now: float) -> None:
         """Record the reply to a path-quality probe."""
-        peer.comparison.answered(echo.number >> 1, PathKind(echo.number & 1), now)
+        peer.comparison.record_reply(echo.number >> 1, PathKind(echo.number & 1), now)
 
     def forget(self, peer: Peer) -> None:
         """Stop sending path-quality probes to this peer at the fast interval."""
         self._urgent.discard(peer.config.name)
 
     def _is_compared(self, peer: Peer, now: float) -> bool:
-        if not peer.supports_trials or not peer.is_established or peer.probes.lost_in_row >= limits.PROBES_LOST:
+        if not peer.supports_trials or not peer.is_established or peer.probes.consecutive_losses >= limits.PROBES_LOST:
             return False
         if peer.relay is not None:
             return True
         # a peer that relays for others stays on its direct path
-        if not self._decides(peer) or not peer.is_busy(now) or self._relaying.is_relay(peer):
+        if not self._is_deciding_peer(peer) or not peer.is_busy(now) or self._relaying.is_relay(peer):
             return False
-        peer.comparison.choose(self._relaying.relays(peer), now)
+        peer.comparison.choose_relay(self._relaying.relays(peer), now)
         return bool(peer.comparison.relay)
 
     def _interval_s(self, peer: Peer, now: float) -> float:
         name = peer.config.name
-        urgent = peer.comparison.is_unknown or (
-            self._decides(peer) and peer.comparison.is_urgent(now, is_suspect=peer.probes.loss > LOSSY / 2)
+        urgent = peer.comparison.lacks_samples or (
+            self._is_deciding_peer(peer) and peer.comparison.is_urgent(now, is_suspect=peer.probes.loss > LOSSY / 2)
         )
         if urgent and (name in self._urgent or len(self._urgent) < limits.MAX_URGENT):
             self._urgent.add(name)
@@ -72,19 +72,20 @@ class Trials:
         self._urgent.discard(name)
         return limits.TRIAL_BUSY_S if peer.is_busy(now) else limits.TRIAL_IDLE_S
 
-    def _try(self, peer: Peer, now: float) -> None:
+    def _send_pair(self, peer: Peer, now: float) -> None:
         """Send two path-quality probes simultaneously: one on the direct path and one through the relay."""
         assert peer.current is not None, "only established peers are compared"
-        session, number = peer.current.session, peer.comparison.start_pair(now)
+        session = peer.current.session
+        number = peer.comparison.start_pair(now)
         for path, addresses in (
             (PathKind.DIRECT, direct_addresses(peer)),
-            (PathKind.RELAYED, [via(peer.comparison.relay)]),
+            (PathKind.RELAYED, [relay_address(peer.comparison.relay)]),
         ):
-            trial = session.seal_control(encode_control(Probe(0, number << 1 | path, session.sent, is_trial=True)))
+            trial = session.encrypt_control(encode_control(Probe(0, number << 1 | path, session.sent, is_trial=True)))
             for location in addresses:
                 self._send(peer, trial, location)
 
-    def _decides(self, peer: Peer) -> bool:
+    def _is_deciding_peer(self, peer: Peer) -> bool:
         return self._own_key < peer.config.key
 
 
@@ -92,4 +93,4 @@ def direct_addresses(peer: Peer) -> list[Address]:
     """Return the known addresses of a peer, excluding relayed addresses."""
     if peer.address is not None and peer.relay is None:
         return [peer.address]
-    return [location for location in peer.candidates() if relay_of(location) is None]
+    return [location for location in peer.candidate_addresses() if relay_of(location) is None]

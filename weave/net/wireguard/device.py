@@ -56,7 +56,7 @@ class WireGuard:
     @property
     def exists(self) -> bool:
         """Return whether a device with this name exists."""
-        return devices.find(self._netlink, NAME) is not None
+        return devices.find_device(self._netlink, NAME) is not None
 
     def close(self) -> None:
         """Close the socket. The device keeps working."""
@@ -90,7 +90,7 @@ class WireGuard:
 
     def wipe(self) -> None:
         """Remove the device with all keys and sessions."""
-        link = devices.find(self._netlink, NAME)
+        link = devices.find_device(self._netlink, NAME)
         if link is not None and link.kind == KIND:
             self._netlink.run([messages.delete_link(link.index)], f"remove {NAME}")
 
@@ -99,10 +99,10 @@ class WireGuard:
         return [interface.ip for interface in inspection.interface_addresses(self._netlink, index)]
 
     def _reconcile_link(self) -> None:
-        link = devices.find(self._netlink, NAME)
+        link = devices.find_device(self._netlink, NAME)
         if link is None:
             self._netlink.run([create_message(NAME)], f"create {NAME}")
-            link = devices.find(self._netlink, NAME)
+            link = devices.find_device(self._netlink, NAME)
         if link is None or link.kind != KIND:
             raise EnvironmentFailure(
                 f"cannot create {NAME}: a non-WireGuard device has this name; remove it (ip link delete {NAME})"

@@ -17,7 +17,7 @@ class DesiredWireGuardPeer:
 
     public_key: bytes
     preshared_key: bytes
-    inner: IPAddress
+    inner_address: IPAddress
     endpoint: tuple[IPAddress, int] | None
     keepalive_s: int = 0
 
@@ -29,7 +29,7 @@ class DesiredWireGuardDevice:
     private_key: bytes
     port: int
     peers: tuple[DesiredWireGuardPeer, ...]
-    kept: frozenset[bytes] = frozenset()
+    preserved_keys: frozenset[bytes] = frozenset()
     """The public keys of WireGuard peers from before the router restart; kept until gossip identifies the peers."""
 
 
@@ -56,14 +56,14 @@ def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_t
     changes = (_plan_peer(by_key[key], has.get(key), unix_time_s) for key in sorted(by_key))
     is_same = actual.private_key == desired.private_key and actual.port == desired.port
     return DeviceChange(
-        removed=tuple(sorted(has.keys() - by_key.keys() - desired.kept)),
+        removed=tuple(sorted(has.keys() - by_key.keys() - desired.preserved_keys)),
         identity=None if is_same else (desired.private_key, desired.port),
         peers=tuple(change for change in changes if change is not None),
     )
 
 
 def _plan_peer(desired: DesiredWireGuardPeer, peer: WireGuardPeer | None, unix_time_s: float) -> WireGuardPeer | None:
-    allowed = frozenset({ip_network(desired.inner)})
+    allowed = frozenset({ip_network(desired.inner_address)})
     update = WireGuardPeer(desired.public_key, desired.preshared_key, desired.endpoint, allowed, desired.keepalive_s)
     if peer is None:
         return update
@@ -72,7 +72,7 @@ def _plan_peer(desired: DesiredWireGuardPeer, peer: WireGuardPeer | None, unix_t
         update = replace(update, endpoint=None)
     same = (
         peer.preshared_key == update.preshared_key
-        and peer.allowed == allowed
+        and peer.allowed_ips == allowed
         and peer.keepalive_s == update.keepalive_s
         and update.endpoint is None
     )

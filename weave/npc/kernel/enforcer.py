@@ -17,7 +17,7 @@ from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
-from weave.nft.runner import outline, remove
+from weave.nft.runner import remove, table_schema
 from weave.npc.kernel import nft
 from weave.npc.kernel.netlink import Kernel, NftWatch, States
 from weave.npc.ruleset.blocks import text_of
@@ -156,7 +156,7 @@ class Enforcer:
                         multicast=self.options.multicast,
                         is_learning=self.is_learning,
                     )
-                    + _steering_text(None, ruleset, await outline(STEERING) if ruleset.steering else None)
+                    + _steering_text(None, ruleset, await table_schema(STEERING) if ruleset.steering else None)
                 )
                 if ruleset.steering is None:  # a previous controller process may have left its HTTP tables
                     await remove((STEERING, UNSTEERED, OWN), self._started)

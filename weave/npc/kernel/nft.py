@@ -16,5 +16,5 @@ async def load(text: str, started: Callable[[int], None] = lambda _: None) -> No
         "update the policy tables",
         "does the kernel have nf_tables with the families inet and bridge, and connection tracking?",
         deadline_s=DEADLINE_S,
-        started=started,
+        on_started=started,
     )

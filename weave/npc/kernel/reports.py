@@ -99,7 +99,7 @@ async def receive(opened: socket.socket) -> list[DeniedPacket]:
 
 
 def read_reports(data: bytes) -> list[DeniedPacket]:
-    """Parse the denied packets in one NFLOG datagram; raise `GarbledNetlink` if it is invalid."""
+    """Parse the denied packets in one NFLOG datagram; raise `MalformedNetlink` if it is invalid."""
     reports = (
         _read_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
         for tag, packet in logged_packets(data)

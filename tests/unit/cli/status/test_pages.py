@@ -9,7 +9,7 @@ from weave.api.report import Report
 from weave.api.text.status import render_part
 from weave.cli.status.pages import PAGES, render_page
 from weave.cli.tables import Cell, Screen
-from weave.net.crypt.capability import _outcome
+from weave.net.crypt.capability import _failure_reason
 from weave.netlink.connection import NetlinkFailure
 
 PLAIN = Screen(80)
@@ -120,7 +120,7 @@ def test_the_overview_explains_missing_kernel_modules_in_one_line() -> None:
 
     state = mesh()
     reasons = [
-        f"no vxlan+{mode}: {_outcome(mode, module, unsupported)}"
+        f"no vxlan+{mode}: {_failure_reason(mode, module, unsupported)}"
         for mode, module in (("wireguard", "wireguard"), ("ipsec", "esp4"))
     ]
     state["Links"][0] |= {"Mode": "sleeve", "Reason": "; ".join(["a password is set", *reasons])}

@@ -18,7 +18,7 @@ from weave.controllers.containers.lifecycle import GC_DEBOUNCE_S, GC_RESYNC_S
 from weave.controllers.containers.records import grants_of
 from weave.errors import EnvironmentFailure, LocalError
 from weave.names import PeerName
-from weave.net import Endpoint, Grant
+from weave.net import AssignedAddresses, Endpoint
 from weave.router.control import RouterControl
 
 SOON_S = 1.0
@@ -270,7 +270,9 @@ async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_oth
         assert [item.addresses for item in made.containers.attachments()] == [kept]
         assert [item.addresses for item in made.endpoint_publisher.local() if item.container == "blue"] == [kept]
         assert made.service.lookup("blue") == list(kept)
-        assert await grants_of(made.store) == {("blue", "ethwe"): Grant(made.containers.attachments()[0].mac, kept)}
+        assert await grants_of(made.store) == {
+            ("blue", "ethwe"): AssignedAddresses(made.containers.attachments()[0].mac, kept)
+        }
 
 
 async def test_the_names_of_a_container_live_as_long_as_its_last_interface(autojump_clock: MockClock) -> None:

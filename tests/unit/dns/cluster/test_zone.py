@@ -115,7 +115,7 @@ def test_a_service_that_goes_leaves_nothing() -> None:
     for document in DOCUMENTS:
         zone.put(f"{document['namespace']}/{document['name']}", None)
     empty = ClusterZone("cluster.local", [])
-    assert (zone._sets, zone._below) == (empty._sets, empty._below)
+    assert (zone._rrsets, zone._subtree_counts) == (empty._rrsets, empty._subtree_counts)
     assert answer(zone, "headless.default.svc") == "NXDOMAIN"
 
 

@@ -7,7 +7,7 @@ import pytest
 from weave.addresses import IPAddress, parse_address
 from weave.features.balancing.connections import BackendTracker, Destinations
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, PoolRegistry, Target
-from weave.netlink.conntrack import Translated
+from weave.netlink.conntrack import NatEntry
 
 CLIENT, SHOP, READY, STANDBY, DRAINING, REMOVED = (parse_address(f"10.32.0.{number}") for number in range(1, 7))
 TCP, UDP = Frontend(SHOP, "tcp", 80), Frontend(SHOP, "udp", 80)
@@ -17,8 +17,8 @@ POOL = Pool(
 NOW = Destinations({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
 
 
-def connection(protocol: str, server: IPAddress, *, is_answered: bool = True) -> Translated:
-    return Translated(PROTOCOL_NUMBERS[protocol], CLIENT, 40000, SHOP, 80, server, 8080, is_answered, b"")
+def connection(protocol: str, server: IPAddress, *, is_answered: bool = True) -> NatEntry:
+    return NatEntry(PROTOCOL_NUMBERS[protocol], CLIENT, 40000, SHOP, 80, server, 8080, is_answered, b"")
 
 
 @pytest.mark.parametrize(

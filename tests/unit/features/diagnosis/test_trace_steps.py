@@ -27,10 +27,10 @@ from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, KernelState, TracePath
 from weave.features.diagnosis.trace.steps import steps
-from weave.net import InsideState, NextHop, Route
+from weave.net import ContainerLinkState, NextHop, Route
 
 C1, C2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
-INSIDE = InsideState(
+INSIDE = ContainerLinkState(
     C1,
     1450,
     True,

@@ -10,7 +10,7 @@ from weave.netlink.set_elements import (
     NFTA_COUNTER_PACKETS,
     NFTA_EXPR_DATA,
     NFTA_SET_ELEM_EXPR,
-    Counted,
+    CountedElement,
     read_elements,
 )
 
@@ -31,7 +31,7 @@ def element(key: bytes, packets: int, octets: int) -> bytes:
 def test_elements_are_read_with_their_counters() -> None:
     body = GENERIC.pack(7, 0, 0) + nested(NFTA_SET_ELEM_LIST_ELEMENTS, element(KEY, 3, 300), element(KEY6, 1, 1 << 40))
     found = list(read_elements(body))
-    assert found == [Counted(KEY, 3, 300), Counted(KEY6, 1, 1 << 40)]
+    assert found == [CountedElement(KEY, 3, 300), CountedElement(KEY6, 1, 1 << 40)]
     assert read_totals("opened4", found) == {KEY: 3, KEY6: 1}
     assert read_totals("carried4", found) == {KEY: 300, KEY6: 1 << 40}
 

@@ -10,15 +10,15 @@ from weave.addresses import IPAddress
 from weave.features.vip import conntrack
 from weave.features.vip.conntrack import Owners, StaleConnections
 from weave.names import PeerName
-from weave.netlink.conntrack import Translated
+from weave.netlink.conntrack import NatEntry
 
 ME, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 MOVING, STAYING = ip_address("192.0.2.1"), ip_address("192.0.2.2")
 CLIENT, SERVER = ip_address("192.0.2.100"), ip_address("10.32.0.1")
 
 
-def connection(address: IPAddress, port: int) -> Translated:
-    return Translated(IPPROTO_TCP, CLIENT, port, address, 80, SERVER, 8080, is_answered=True, original=b"")
+def connection(address: IPAddress, port: int) -> NatEntry:
+    return NatEntry(IPPROTO_TCP, CLIENT, port, address, 80, SERVER, 8080, has_seen_reply=True, original_tuple=b"")
 
 
 class Kernel:
@@ -26,11 +26,11 @@ class Kernel:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.known = {address: [connection(address, 40000)] for address in (MOVING, STAYING)}
-        self.forgotten: list[Translated] = []
+        self.forgotten: list[NatEntry] = []
         monkeypatch.setattr(conntrack, "_connections_to", self.connections_to)
         monkeypatch.setattr(conntrack, "_delete_entries", self.forgotten.extend)
 
-    def connections_to(self, addresses: Collection[IPAddress]) -> dict[IPAddress, Sequence[Translated]]:
+    def connections_to(self, addresses: Collection[IPAddress]) -> dict[IPAddress, Sequence[NatEntry]]:
         return {address: list(self.known[address]) for address in addresses}
 
 

@@ -20,7 +20,7 @@ from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 from weave.nft import managed
-from weave.nft.table import Outline
+from weave.nft.table import TableSchema
 
 OWNER, FORMER = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
 VIP = ip_address("192.0.2.1")
@@ -79,7 +79,7 @@ async def test_existing_tables_stay_until_every_source_has_reported(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     host = Host(monkeypatch)
-    host.kernel.actual = Outline()
+    host.kernel.actual = TableSchema()
     host.dnat.expect("services")
     await host.start(nursery)
     host.dnat.set_pools("kubernetes", {})

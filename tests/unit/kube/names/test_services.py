@@ -105,10 +105,10 @@ def sync(zone, desired, sent=None):
         octets = json.dumps(message).encode()
         assert len(octets) < 64 * 1024, "the router takes no more"
         read = read_changes(octets)
-        assert not read.refused
+        assert not read.rejected
         for key, (found, _) in read.changed.items():
             zone.put(key, found)
-        for key in read.gone:
+        for key in read.deleted:
             zone.put(key, None)
     return desired
 
@@ -135,7 +135,7 @@ async def test_a_service_that_shrinks_or_goes_leaves_nothing_of_its_parts():
     assert records(zone, "web", rtypes.A) == 100
     await made.services.apply([ObjectDeleted("shop/web")])
     sync(zone, made.desired(), sent)
-    assert zone._sets == ClusterZone("cluster.local", [])._sets
+    assert zone._rrsets == ClusterZone("cluster.local", [])._rrsets
 
 
 async def test_a_service_with_thousands_of_ports_has_all_its_names():

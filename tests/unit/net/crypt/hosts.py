@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from random import Random
 
 from weave.names import PeerName
-from weave.net.crypt.candidates import Claim, KernelAbility, KernelTunnel, claim_of
+from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, tunnel_support_of
 from weave.net.crypt.core import AdoptedState, CryptCore
 from weave.net.crypt.effects import (
     Effect,
@@ -20,10 +20,10 @@ from weave.net.crypt.effects import (
     SendKeyMessage,
     SendProbe,
 )
-from weave.net.crypt.key_effects import Party
+from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import AddressPair
 from weave.net.crypt.keys import inner_address, wireguard_keys
-from weave.net.crypt.peer import Counterpart, Host
+from weave.net.crypt.peer import LocalHost, RemotePeer
 from weave.net.wireguard.plan import DesiredWireGuardPeer
 from weave.netlink.xfrm import Association
 from weave.noise.keys import KeyPair
@@ -31,10 +31,10 @@ from weave.noise.keys import KeyPair
 A, B = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 ADDRESS = {A: ip_address("192.0.2.1"), B: ip_address("192.0.2.2")}
 STATIC = {name: KeyPair.from_private(bytes([index]) * 32) for index, name in enumerate((A, B), 1)}
-ABLE = KernelAbility("", "", "")
-NO_WIREGUARD = KernelAbility("this kernel has no WireGuard", "", "")
-NO_ESP = KernelAbility("", "this kernel has no ESP", "this kernel has no ESP")
-UNABLE = KernelAbility("this kernel has no WireGuard", "this kernel has no ESP", "this kernel has no ESP")
+ABLE = KernelCapabilities("", "", "")
+NO_WIREGUARD = KernelCapabilities("this kernel has no WireGuard", "", "")
+NO_ESP = KernelCapabilities("", "this kernel has no ESP", "this kernel has no ESP")
+UNABLE = KernelCapabilities("this kernel has no WireGuard", "this kernel has no ESP", "this kernel has no ESP")
 PASSWORD = b"p" * 32
 DELAY_S = 0.01
 SETTLED_S = 15.0
@@ -56,7 +56,7 @@ class Node:
 class Hosts:
     """Both hosts and a clock."""
 
-    def __init__(self, seed: int = 1, **abilities: KernelAbility) -> None:
+    def __init__(self, seed: int = 1, **abilities: KernelCapabilities) -> None:
         self.rng = Random(seed)
         self.now = 0.0
         self.abilities = {A: abilities.get("a", ABLE), B: abilities.get("b", ABLE)}
@@ -76,16 +76,20 @@ class Hosts:
     def other(self, name: PeerName) -> PeerName:
         return B if name == A else A
 
-    def claim(self, name: PeerName) -> Claim:
-        return claim_of(self.abilities[name], wireguard_keys(STATIC[name].private).public, 6785, 6786)
+    def claim(self, name: PeerName) -> TunnelSupport:
+        return tunnel_support_of(self.abilities[name], wireguard_keys(STATIC[name].private).public, 6785, 6786)
 
     def start(self, name: PeerName, *, reboot: bool = True) -> None:
         """Start a host's router; without `reboot` it finds its kernel as it was."""
         self.lives[name] += 1
         kept = None if reboot else self.nodes[name]
         found = AdoptedState() if kept is None else AdoptedState(frozenset(kept.wireguard), dict(kept.esp_in_use))
-        host = Host(
-            Party(name, STATIC[name], self.lives[name], (PASSWORD,)), self.abilities[name], self.claim(name), MTU, 1420
+        host = LocalHost(
+            LocalIdentity(name, STATIC[name], self.lives[name], (PASSWORD,)),
+            self.abilities[name],
+            self.claim(name),
+            MTU,
+            1420,
         )
         core = CryptCore(
             host,
@@ -100,7 +104,7 @@ class Hosts:
     def want(self, *names: PeerName) -> None:
         for name in names or (A, B):
             other = self.other(name)
-            desired = Counterpart(
+            desired = RemotePeer(
                 other,
                 STATIC[other].public,
                 self.claim(other),
@@ -123,7 +127,7 @@ class Hosts:
                     node.associations.pop((association.destination, association.spi), None)
                 case ReconcileKernel():
                     desired = node.core.desired_wireguard()
-                    kept = {key: peer for key, peer in node.wireguard.items() if key in desired.kept}
+                    kept = {key: peer for key, peer in node.wireguard.items() if key in desired.preserved_keys}
                     node.wireguard = kept | {peer.public_key: peer for peer in desired.peers}
                     adopted = {pair: spi for pair, spi in node.esp_in_use.items() if pair in node.core.adopted_pairs()}
                     node.esp_in_use = adopted | node.core.esp_in_use()
@@ -164,11 +168,11 @@ class Hosts:
                     continue
                 core = self.nodes[to].core
                 if isinstance(what, bytes):
-                    self.perform(to, core.message(self.other(to), what, self.now))
+                    self.perform(to, core.handle_message(self.other(to), what, self.now))
                 elif isinstance(what, SendProbe):
                     is_inner, other = what.tunnel is KernelTunnel.WIREGUARD, self.other(to)
                     source = inner_address(other) if is_inner else ADDRESS[other]
-                    self.perform(to, core.probe(what.datagram, source, self.now))
+                    self.perform(to, core.handle_probe(what.datagram, source, self.now))
             for name, node in self.nodes.items():
                 if name in self.away:
                     continue

@@ -15,7 +15,7 @@ from weave.net.crypt.key_effects import (
     DropAssociation,
     Effect,
     KeysAgreed,
-    Party,
+    LocalIdentity,
     SendMessage,
     UseAssociation,
 )
@@ -92,7 +92,7 @@ class Pair:
         if reboot:
             self.kernels[name].associations.clear()
             self.kernels[name].spi = 0
-        party = Party(name, STATIC[name], self.lives[name], self.passwords[name])
+        party = LocalIdentity(name, STATIC[name], self.lives[name], self.passwords[name])
         self.ends[name] = KeyExchange(
             party,
             other(name),
@@ -134,11 +134,11 @@ class Pair:
                 return
             if self._wire and self._wire[0][0] <= self.now:
                 _, _, to, payload = heappop(self._wire)
-                self.perform(to, self.ends[to].message(payload, self.now))
+                self.perform(to, self.ends[to].handle_message(payload, self.now))
             for name, end in self.ends.items():
                 self.perform(name, end.tick(self.now))
             for name, end in self.ends.items():
-                known = {(association.destination, association.spi) for association in end.installed()}
+                known = {(association.destination, association.spi) for association in end.installed_associations()}
                 assert known <= self.kernels[name].associations.keys(), "an end believes in what its kernel lacks"
             if check:
                 assert self.carries(LOW), f"{LOW} sends by what {HIGH} has not, at {self.now}"

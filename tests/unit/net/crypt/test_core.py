@@ -4,11 +4,11 @@ import pytest
 
 from tests.unit.net.crypt.hosts import ABLE, ADDRESS, NO_ESP, NO_WIREGUARD, SETTLED_S, UNABLE, A, B, Hosts
 from weave.names import PeerName
-from weave.net.crypt.candidates import KernelAbility, KernelTunnel
+from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel
 from weave.net.crypt.keys import inner_address
 
 
-def settled(**abilities: KernelAbility) -> Hosts:
+def settled(**abilities: KernelCapabilities) -> Hosts:
     hosts = Hosts(**abilities)
     hosts.want()
     hosts.run(SETTLED_S)
@@ -26,7 +26,9 @@ def settled(**abilities: KernelAbility) -> Hosts:
         (UNABLE, ABLE, None),
     ],
 )
-def test_the_best_tunnel_of_both_is_used(a: KernelAbility, b: KernelAbility, mode: KernelTunnel | None) -> None:
+def test_the_best_tunnel_of_both_is_used(
+    a: KernelCapabilities, b: KernelCapabilities, mode: KernelTunnel | None
+) -> None:
     assert settled(a=a, b=b).modes() == {mode}
 
 
@@ -77,7 +79,7 @@ def test_both_ends_fail_over_from_a_dead_tunnel_within_seconds() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ability", [NO_ESP, NO_WIREGUARD, ABLE])
-def test_recovered_tunnel_is_used_again(ability: KernelAbility) -> None:
+def test_recovered_tunnel_is_used_again(ability: KernelCapabilities) -> None:
     hosts = settled(a=ability)
     before = hosts.modes()
     hosts.cut = {KernelTunnel.WIREGUARD, KernelTunnel.IPSEC}
@@ -121,7 +123,7 @@ def test_ipsec_is_not_tried_through_nat() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [A, B])
 @pytest.mark.parametrize("ability", [ABLE, NO_WIREGUARD])
-def test_router_restart_does_not_interrupt_traffic(name: str, ability: KernelAbility) -> None:
+def test_router_restart_does_not_interrupt_traffic(name: str, ability: KernelCapabilities) -> None:
     host = A if name == A else B
     hosts = settled(a=ability)
     mode = hosts.mode(A)
@@ -134,7 +136,7 @@ def test_router_restart_does_not_interrupt_traffic(name: str, ability: KernelAbi
 
 
 @pytest.mark.parametrize("ability", [ABLE, NO_WIREGUARD])
-def test_tunnel_stays_in_use_while_the_remote_router_is_down(ability: KernelAbility) -> None:
+def test_tunnel_stays_in_use_while_the_remote_router_is_down(ability: KernelCapabilities) -> None:
     hosts = settled(a=ability)
     mode = hosts.mode(A)
     hosts.away.add(B)
@@ -151,7 +153,7 @@ def test_tunnel_stays_in_use_while_the_remote_router_is_down(ability: KernelAbil
 
 @pytest.mark.parametrize("name", [A, B])
 @pytest.mark.parametrize("ability", [ABLE, NO_WIREGUARD])
-def test_a_rebooted_host_is_back_soon(name: str, ability: KernelAbility) -> None:
+def test_a_rebooted_host_is_back_soon(name: str, ability: KernelCapabilities) -> None:
     host = A if name == A else B
     hosts = settled(a=ability)
     mode = hosts.mode(A)
@@ -166,7 +168,7 @@ def test_flushed_associations_are_replaced() -> None:
     node = hosts.nodes[B]
     association_ids = set(node.associations)
     node.associations.clear()
-    hosts.perform(B, node.core.expired(association_ids, hosts.now))  # type: ignore[arg-type]
+    hosts.perform(B, node.core.handle_expired(association_ids, hosts.now))  # type: ignore[arg-type]
     hosts.run(2.0)
     assert hosts.modes() == {KernelTunnel.IPSEC}
     assert hosts.passes(A, KernelTunnel.IPSEC)
@@ -176,14 +178,14 @@ def test_flushed_associations_are_replaced() -> None:
 def test_a_packet_without_an_association_brings_new_keys() -> None:
     hosts = settled(a=NO_WIREGUARD)
     before = set(hosts.nodes[A].associations)
-    hosts.perform(A, hosts.nodes[A].core.association_missing(ADDRESS[B], hosts.now))
+    hosts.perform(A, hosts.nodes[A].core.handle_acquire(ADDRESS[B], hosts.now))
     hosts.run(30.0)
     assert before.isdisjoint(hosts.nodes[A].associations)
 
 
 def test_tunnel_rejected_by_the_kernel_is_skipped() -> None:
     hosts = settled()
-    hosts.perform(A, hosts.nodes[A].core.refuse(B, KernelTunnel.WIREGUARD, "the kernel said no", hosts.now))
+    hosts.perform(A, hosts.nodes[A].core.disable_tunnel(B, KernelTunnel.WIREGUARD, "the kernel said no", hosts.now))
     hosts.run(SETTLED_S)
     assert hosts.modes() == {KernelTunnel.IPSEC}
     assert "the kernel said no" in hosts.reason(A)
@@ -201,7 +203,7 @@ def test_probes_without_genuine_keys_change_nothing() -> None:
     core = hosts.nodes[A].core
     before = core.refused
     for datagram in (b"", bytes(36), b"\1\1\1\0" + bytes(100)):
-        assert core.probe(datagram, inner_address(B), hosts.now) == []
+        assert core.handle_probe(datagram, inner_address(B), hosts.now) == []
     assert core.refused == before + 3
 
 
@@ -215,7 +217,7 @@ def test_the_links_outlive_a_mesh_that_is_cut() -> None:
 
 @pytest.mark.parametrize("ability", [ABLE, NO_WIREGUARD], ids=["wireguard", "ipsec"])
 @pytest.mark.parametrize("is_known", [True, False], ids=["known peer", "revoked peer"])
-def test_adopted_tunnels_are_released_unless_the_peer_is_known(ability: KernelAbility, is_known: bool) -> None:
+def test_adopted_tunnels_are_released_unless_the_peer_is_known(ability: KernelCapabilities, is_known: bool) -> None:
     hosts = settled(a=ability)
     hosts.start(A, reboot=False)
     if is_known:

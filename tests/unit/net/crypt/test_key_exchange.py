@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.unit.net.crypt.pair import HIGH, LOW, OTHER_PASSWORD, PASSWORD, STATIC, Pair, addresses_of
 from weave.net.crypt import key_messages as wire
 from weave.net.crypt import limits
-from weave.net.crypt.key_effects import Party, SendMessage
+from weave.net.crypt.key_effects import LocalIdentity, SendMessage
 from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import AddressPair
 
@@ -36,7 +36,7 @@ def test_two_ends_agree_at_once() -> None:
 
 def test_invalid_static_key_is_reported_and_retried() -> None:
     rng = Random(1)
-    party = Party(LOW, STATIC[LOW], 1, (PASSWORD,))
+    party = LocalIdentity(LOW, STATIC[LOW], 1, (PASSWORD,))
     key_exchange = KeyExchange(party, HIGH, bytes(32), rng=rng, entropy=rng.randbytes, now=0.0)
     assert key_exchange.set_pair(addresses_of(LOW), 1.0) == []
     assert "low order" in key_exchange.failure
@@ -113,15 +113,15 @@ def test_reply_to_a_stale_offer_agrees_no_keys_and_is_bound_to_that_offer() -> N
     pair.ends[LOW]._latest_sent = (latest[0], -1)
     offer = next(effect.payload for effect in pair.ends[LOW].tick(pair.now) if isinstance(effect, SendMessage))
     reported = [
-        effect.payload for effect in pair.ends[HIGH].message(offer, pair.now) if isinstance(effect, SendMessage)
+        effect.payload for effect in pair.ends[HIGH].handle_message(offer, pair.now) if isinstance(effect, SendMessage)
     ]
     assert [payload[0] for payload in reported] == [wire.STALE]
     before = pair.ends[LOW].refused
-    assert pair.ends[LOW].message(bytes([wire.ACCEPT]) + reported[0][1:], pair.now) == []
+    assert pair.ends[LOW].handle_message(bytes([wire.ACCEPT]) + reported[0][1:], pair.now) == []
     assert (pair.ends[LOW].current, pair.ends[LOW].refused) == (None, before + 1)
     pair.run(limits.MAX_OFFER_RETRY_S)
     raised = pair.ends[LOW]._latest_sent
-    pair.ends[LOW].message(reported[0], pair.now)
+    pair.ends[LOW].handle_message(reported[0], pair.now)
     assert pair.ends[LOW]._latest_sent == raised
 
 
@@ -139,7 +139,7 @@ def test_both_ends_restarted_at_once_agree() -> None:
 def test_expired_keys_are_replaced_from_either_end(name: str) -> None:
     pair = agreed()
     end = LOW if name == LOW else HIGH
-    pair.perform(end, pair.ends[end].renew(pair.now))
+    pair.perform(end, pair.ends[end].rekey(pair.now))
     pair.run(2.0, check=True)
     assert len(pair.agreed[LOW]) == 2
 
@@ -147,7 +147,7 @@ def test_expired_keys_are_replaced_from_either_end(name: str) -> None:
 def test_both_ends_renewing_at_once_still_lose_nothing() -> None:
     pair = agreed()
     for name in (LOW, HIGH):
-        pair.perform(name, pair.ends[name].renew(pair.now))
+        pair.perform(name, pair.ends[name].rekey(pair.now))
     pair.run(MINUTE_S, check=True)
     assert pair.agreed[LOW] == pair.agreed[HIGH]
 
@@ -169,7 +169,7 @@ def test_whatever_happens_no_key_is_used_twice_and_traffic_flows_in_the_end(
     for what, end in script:
         name = LOW if end == LOW else HIGH
         if what == "renew":
-            pair.perform(name, pair.ends[name].renew(pair.now))
+            pair.perform(name, pair.ends[name].rekey(pair.now))
         elif what == "restart":
             pair.start(name, reboot=pair.rng.random() < 0.5)
             pair.want(name)
@@ -179,11 +179,11 @@ def test_whatever_happens_no_key_is_used_twice_and_traffic_flows_in_the_end(
         elif what == "replay":
             for sender, payload in list(pair.sent):
                 if sender != name:
-                    pair.perform(name, pair.ends[name].message(payload, pair.now))
+                    pair.perform(name, pair.ends[name].handle_message(payload, pair.now))
         pair.run(3.0)
     pair.loss = 0.0
     for name in (LOW, HIGH):  # keys that only one end has are noticed by probes, which ask for others
-        pair.perform(name, pair.ends[name].renew(pair.now))
+        pair.perform(name, pair.ends[name].rekey(pair.now))
     pair.run(3 * MINUTE_S)
     assert pair.carries(LOW)
     assert pair.carries(HIGH)
@@ -213,7 +213,7 @@ def test_nat_prevents_associations_and_is_reported() -> None:
     pair.perform(HIGH, pair.ends[HIGH].set_pair(natted, 0.0))
     pair.run(MINUTE_S)
     assert not pair.kernels[LOW].installed
-    assert "NAT" in (pair.ends[LOW].current or pair.ends[HIGH].current).why  # type: ignore[union-attr]
+    assert "NAT" in (pair.ends[LOW].current or pair.ends[HIGH].current).reason  # type: ignore[union-attr]
 
 
 def test_without_ipsec_keys_are_agreed_all_the_same() -> None:
@@ -261,5 +261,5 @@ def test_replayed_offer_changes_nothing() -> None:
     offers = [payload for _, payload in pair.sent if payload[0] == wire.OFFER]
     before = dict(pair.kernels[HIGH].associations)
     for offer in offers:
-        pair.perform(HIGH, pair.ends[HIGH].message(offer, pair.now))
+        pair.perform(HIGH, pair.ends[HIGH].handle_message(offer, pair.now))
     assert pair.kernels[HIGH].associations == before

@@ -11,24 +11,24 @@ from weave.errors import RemoteError
 from weave.names import PeerName
 from weave.net.crypt import key_messages, keys, probe_messages
 from weave.net.crypt.candidates import (
-    Claim,
-    KernelAbility,
+    KernelCapabilities,
     KernelTunnel,
-    candidates,
-    claim_of,
+    TunnelSupport,
+    common_tunnels,
     features_of,
     read_features,
-    why_not,
+    tunnel_support_of,
+    unsupported_reason,
 )
-from weave.net.crypt.key_messages import AddressPair, Terms
+from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
 from weave.net.crypt.probe_messages import TunnelProbe
 from weave.wire import Plain, WireError, pack, unpack
 
 ONE, TWO, SIX = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
 SECRET = b"s" * 32
-CLAIM = Claim(b"k" * 32, 6785, frozenset({4, 6}), 6786)
-ABLE = KernelAbility("", "", "")
-UNABLE = KernelAbility("no WireGuard here", "no ESP here", "no ESP over IPv6 here")
+CLAIM = TunnelSupport(b"k" * 32, 6785, frozenset({4, 6}), 6786)
+ABLE = KernelCapabilities("", "", "")
+UNABLE = KernelCapabilities("no WireGuard here", "no ESP here", "no ESP over IPv6 here")
 
 
 # Keys
@@ -69,15 +69,15 @@ def test_each_peer_has_its_inner_address() -> None:
 # What both can
 
 
-@pytest.mark.parametrize("claim", [CLAIM, replace(CLAIM, esp=frozenset()), Claim(b"", 1, frozenset({6}), 6786)])
-def test_claim_round_trips(claim: Claim) -> None:
+@pytest.mark.parametrize("claim", [CLAIM, replace(CLAIM, esp=frozenset()), TunnelSupport(b"", 1, frozenset({6}), 6786)])
+def test_claim_round_trips(claim: TunnelSupport) -> None:
     read = read_features(unpack(pack({"encrypted": True, **features_of(claim)})))  # type: ignore[arg-type]
     assert (read.wireguard_key, read.esp, read.probe_port) == (claim.wireguard_key, claim.esp, claim.probe_port)
 
 
 def test_a_kernel_without_any_of_it_claims_nothing() -> None:
-    assert features_of(claim_of(UNABLE, b"k" * 32, 6785, 6786)) == {}
-    assert read_features({"encrypted": True}) == Claim()
+    assert features_of(tunnel_support_of(UNABLE, b"k" * 32, 6785, 6786)) == {}
+    assert read_features({"encrypted": True}) == TunnelSupport()
 
 
 @pytest.mark.parametrize(
@@ -99,32 +99,43 @@ def test_invalid_features_are_rejected(features: dict[str, object]) -> None:
 @pytest.mark.slow
 @given(
     st.builds(
-        Claim, st.sampled_from([b"", b"k" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6])), st.just(6786)
+        TunnelSupport,
+        st.sampled_from([b"", b"k" * 32]),
+        st.just(6785),
+        st.frozensets(st.sampled_from([4, 6])),
+        st.just(6786),
     ),
     st.builds(
-        Claim, st.sampled_from([b"", b"o" * 32]), st.just(6785), st.frozensets(st.sampled_from([4, 6])), st.just(6786)
+        TunnelSupport,
+        st.sampled_from([b"", b"o" * 32]),
+        st.just(6785),
+        st.frozensets(st.sampled_from([4, 6])),
+        st.just(6786),
     ),
     st.sampled_from([4, 6]),
     st.booleans(),
 )
-def test_both_ends_come_to_the_same_candidates(local: Claim, remote: Claim, version: int, translated: bool) -> None:
-    found = candidates(local, remote, version, translated=translated)
-    assert found == candidates(remote, local, version, translated=translated)
+def test_both_ends_come_to_the_same_candidates(
+    local: TunnelSupport, remote: TunnelSupport, version: int, translated: bool
+) -> None:
+    found = common_tunnels(local, remote, version, is_behind_nat=translated)
+    assert found == common_tunnels(remote, local, version, is_behind_nat=translated)
     assert list(found) == sorted(found)
     for mode in set(KernelTunnel) - set(found):
-        assert why_not(mode, local, remote, version, UNABLE)
+        assert unsupported_reason(mode, local, remote, version, UNABLE)
 
 
 # Messages
 
-TERMS = Terms(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
+TERMS = ExchangeParameters(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
 
 
 @pytest.mark.parametrize(
-    "terms", [TERMS, Terms(), replace(TERMS, pair=AddressPair(SIX, SIX + 1)), replace(TERMS, why="x" * 200)]
+    "terms",
+    [TERMS, ExchangeParameters(), replace(TERMS, pair=AddressPair(SIX, SIX + 1)), replace(TERMS, reason="x" * 200)],
 )
-def test_terms_are_read_as_they_were_packed(terms: Terms) -> None:
-    assert key_messages.unpack_terms(key_messages.pack_terms(terms)) == terms
+def test_terms_are_read_as_they_were_packed(terms: ExchangeParameters) -> None:
+    assert key_messages.unpack_parameters(key_messages.pack_parameters(terms)) == terms
 
 
 @pytest.mark.parametrize(
@@ -132,18 +143,18 @@ def test_terms_are_read_as_they_were_packed(terms: Terms) -> None:
     [{"spi": 5}, {"spi": 1 << 32}, {"from": b"odd"}, {"from": bytes(16)}, {"why": "\n"}, {"n": -1}, {"cur": bytes(9)}],
 )
 def test_invalid_terms_are_rejected(change: dict[str, object]) -> None:
-    body = {**unpack(key_messages.pack_terms(TERMS)), **change}  # type: ignore[dict-item]
+    body = {**unpack(key_messages.pack_parameters(TERMS)), **change}  # type: ignore[dict-item]
     with pytest.raises(RemoteError):
-        key_messages.unpack_terms(pack(body))  # type: ignore[arg-type]
+        key_messages.unpack_parameters(pack(body))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("floor", [None, 1, [], [1], [1, 2, 3], [-1, 1], [1 << 32, 1], [1, (1 << 48) - 1], [1, "1"]])
 def test_invalid_or_maximal_floor_is_rejected(floor: Plain) -> None:
-    assert key_messages.unpack_floor(key_messages.pack_floor((9, 120))) == (9, 120)
+    assert key_messages.unpack_min_sequence(key_messages.pack_min_sequence((9, 120))) == (9, 120)
     with pytest.raises(RemoteError):
-        key_messages.unpack_floor(pack({"floor": floor}))
+        key_messages.unpack_min_sequence(pack({"floor": floor}))
     with pytest.raises(RemoteError):
-        key_messages.unpack_floor(key_messages.pack_terms(TERMS))
+        key_messages.unpack_min_sequence(key_messages.pack_parameters(TERMS))
 
 
 def test_a_message_cut_off_anywhere_is_refused_or_harmless() -> None:
@@ -185,5 +196,5 @@ def test_what_is_no_probe_is_refused(data: bytes) -> None:
 
 
 def test_the_overhead_is_that_of_the_tunnel_that_adds_most() -> None:
-    esp, esp_over_ipv4 = KernelAbility("no", "", ""), KernelAbility("no", "", "no")
+    esp, esp_over_ipv4 = KernelCapabilities("no", "", ""), KernelCapabilities("no", "", "no")
     assert [ability.overhead for ability in (ABLE, esp, esp_over_ipv4, UNABLE)] == [100, 60, 40, 0]

@@ -47,7 +47,11 @@ def test_endpoint_of_an_expired_session_is_reset() -> None:
 
 @pytest.mark.parametrize(
     "desired",
-    [replace(SPEC, preshared_key=b"q" * 32), replace(SPEC, keepalive_s=25), replace(SPEC, inner=ip_address("fd77::8"))],
+    [
+        replace(SPEC, preshared_key=b"q" * 32),
+        replace(SPEC, keepalive_s=25),
+        replace(SPEC, inner_address=ip_address("fd77::8")),
+    ],
 )
 def test_a_change_keeps_the_endpoint_of_a_live_peer(desired: DesiredWireGuardPeer) -> None:
     [peer] = plan_device(replace(WANTED, peers=(desired,)), DEVICE, NOW_S).peers
@@ -58,7 +62,7 @@ def test_a_change_keeps_the_endpoint_of_a_live_peer(desired: DesiredWireGuardPee
 def test_undesired_peer_is_removed_unless_adopted() -> None:
     crowd = replace(DEVICE, peers=(PEER, WireGuardPeer(OTHER)))
     assert plan_device(WANTED, crowd, NOW_S).removed == (OTHER,)
-    assert plan_device(replace(WANTED, kept=frozenset({OTHER})), crowd, NOW_S).removed == ()
+    assert plan_device(replace(WANTED, preserved_keys=frozenset({OTHER})), crowd, NOW_S).removed == ()
 
 
 def test_device_with_another_key_gets_the_local_key() -> None:
@@ -99,7 +103,7 @@ def test_foreign_and_adopted_policies_stay() -> None:
     there = desired_policies({PAIR: 77}, (6784,))
     assert len(plan_policies({}, states(there)).removed) == 2
     assert not plan_policies({}, states(there, reqid=1))
-    assert not plan_policies({}, states(there), kept={PAIR})
+    assert not plan_policies({}, states(there), preserved_pairs={PAIR})
 
 
 def test_unused_associations_are_orphans() -> None:

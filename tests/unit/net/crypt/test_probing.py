@@ -5,7 +5,7 @@ from itertools import count, pairwise
 import pytest
 
 from weave.net.crypt import limits
-from weave.net.crypt.probing import FAILED, PROVEN, PROVING, ProbeRequest, TunnelMonitor
+from weave.net.crypt.probing import FAILED, PROVING, VERIFIED, ProbeRequest, TunnelMonitor
 
 
 class Clock:
@@ -24,8 +24,8 @@ class Clock:
             self.now = max(self.now, self.monitor.deadline())
             for ask in self.monitor.tick(self.now):
                 asked.append(ask)
-                if self.answers[ask.large]:
-                    self.monitor.note_answer(ask.token, self.now, peer_proven=self.peer_proven)
+                if self.answers[ask.is_large]:
+                    self.monitor.note_answer(ask.token, self.now, peer_verified=self.peer_proven)
         self.now = until
         return asked
 
@@ -40,20 +40,20 @@ def proven() -> Clock:
 def test_tunnel_starts_unproven_and_sends_small_and_large_probes() -> None:
     monitor = Clock().monitor
     assert not monitor.is_usable(0.0)
-    assert [ask.large for ask in monitor.tick(0.0)] == [False, True]
+    assert [ask.is_large for ask in monitor.tick(0.0)] == [False, True]
 
 
 def test_one_end_alone_does_not_use_it() -> None:
     clock = Clock()
     clock.peer_proven = False
     clock.run(5.0)
-    assert clock.monitor.phase == PROVEN
+    assert clock.monitor.phase == VERIFIED
     assert not clock.monitor.is_usable(clock.now)
 
 
 def test_the_other_end_giving_up_ends_its_use_at_once() -> None:
     clock = proven()
-    clock.monitor.note_peer_probe(clock.now, peer_proven=False)
+    clock.monitor.note_peer_probe(clock.now, peer_verified=False)
     assert not clock.monitor.is_usable(clock.now)
 
 
@@ -120,7 +120,7 @@ def test_a_peer_that_probes_us_is_probed_without_waiting() -> None:
     clock.answers = {False: False, True: False}
     clock.run(limits.PROVE_S + 3.0)
     assert clock.monitor.phase == FAILED
-    clock.monitor.note_peer_probe(clock.now, peer_proven=False)
+    clock.monitor.note_peer_probe(clock.now, peer_verified=False)
     assert clock.monitor.phase == PROVING
 
 
@@ -176,14 +176,14 @@ def test_a_router_that_came_back_and_answered_is_missed_as_soon_as_any_other() -
 
 def test_no_traffic_is_sent_to_a_restarted_router_that_lost_the_tunnel() -> None:
     clock = back()
-    clock.monitor.note_peer_probe(clock.now, peer_proven=False)
+    clock.monitor.note_peer_probe(clock.now, peer_verified=False)
     assert not clock.monitor.is_usable(clock.now)
 
 
 def test_unsolicited_answers_are_ignored() -> None:
     clock = proven()
     rtt = clock.monitor.rtt_s
-    clock.monitor.note_answer(b"x" * 8, clock.now + 5, peer_proven=False)
+    clock.monitor.note_answer(b"x" * 8, clock.now + 5, peer_verified=False)
     assert clock.monitor.rtt_s == rtt
     assert clock.monitor.is_usable(clock.now)
 
@@ -210,7 +210,7 @@ class SlowClock(Clock):
         while (at := min(self.monitor.deadline(), self.due[0][0] if self.due else until)) < until:
             self.now = max(self.now, at)
             while self.due and self.due[0][0] <= self.now:
-                self.monitor.note_answer(self.due.pop(0)[1], self.now, peer_proven=True)
+                self.monitor.note_answer(self.due.pop(0)[1], self.now, peer_verified=True)
             asked += (asks := self.monitor.tick(self.now))
             self.due += [(self.now + self.delay_s, ask.token) for ask in asks]
         self.now = until
@@ -251,7 +251,7 @@ def test_answers_that_come_too_late_for_anything_do_not_make_a_tunnel() -> None:
     clock = SlowClock(limits.OVERDUE_S + 1)
     clock.run(120.0)
     assert not clock.monitor.is_usable(clock.now)
-    assert len(clock.monitor._overdue) < 100
+    assert len(clock.monitor._overdue_probes) < 100
 
 
 @pytest.mark.parametrize("stall_s", [1.0, 30.0, 300.0])
@@ -266,5 +266,5 @@ def test_local_stall_is_not_counted_as_loss(stall_s: float) -> None:
     clock.monitor.tick(clock.now)
     assert clock.monitor.is_usable(clock.now)
     for ask in asks:  # it lay unread all the time
-        clock.monitor.note_answer(ask.token, clock.now, peer_proven=True)
+        clock.monitor.note_answer(ask.token, clock.now, peer_verified=True)
     assert usable_throughout(clock, 30)

@@ -16,13 +16,14 @@ import pytest
 
 from tests.unit.net.sleeve.wires import PSK, key_pair
 from weave.net.sleeve.core import SleeveCore
+from weave.net.sleeve.effects import Resend, SendDatagram, SendQueued
 from weave.net.sleeve.io import fast_path
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, UDP_SEGMENT
 from weave.net.sleeve.io.fast_path import FastPath
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.model import PeerConfig, Resend, SendDatagram, SendQueued
+from weave.net.sleeve.model import PeerConfig
 from weave.net.sleeve.protocol.wire import Address, Key
 
 FRAME_MOST = 70_000
@@ -57,7 +58,9 @@ class End:
         for sock in (self._tap, self.bridge):
             sock.setblocking(False)
         self.sender = Sender(self.core, self.sockets, self._tap.fileno())
-        self.receiver = Receiver(self.core, self.sockets, self.sock.fileno(), self._tap.fileno(), MTU, merges=False)
+        self.receiver = Receiver(
+            self.core, self.sockets, self.sock.fileno(), self._tap.fileno(), MTU, supports_udp_gso=False
+        )
         self.fast_path = (
             None
             if not is_native
@@ -68,8 +71,8 @@ class End:
                 {self.sock.fileno(): self.receiver},
                 tap=self._tap.fileno(),
                 poll=-1,
-                most=MTU,
-                merges=merges,
+                max_payload=MTU,
+                supports_udp_gso=merges,
             )
         )
         self.frames: list[bytes] = []
@@ -91,12 +94,12 @@ class End:
 
     def turn(self, now: float) -> None:
         if self.fast_path is None or now < self.fast_path.paused_until:
-            self.receiver.pump(now)
-            self.sender.pump(now)
+            self.receiver.process_queued(now)
+            self.sender.process_queued(now)
         else:
-            self.fast_path.turn(now)
+            self.fast_path.forward_queued(now)
         self.core.tick(now)
-        if self.receiver.held_until <= now:
+        if self.receiver.partial_deadline <= now:
             self.receiver.flush_partial(now)
         effects, self.core.effects = self.core.effects, []
         for effect in effects:
@@ -116,9 +119,9 @@ class End:
         """Have a frame of our bridge sealed and sent."""
         self.bridge.send(frame)
         if self.fast_path is None:
-            self.sender.pump(now)
+            self.sender.process_queued(now)
         else:
-            self.fast_path.turn(now)
+            self.fast_path.forward_queued(now)
 
     def waiting(self) -> list[bytes]:
         """Take the datagrams that wait at our socket away, each by itself."""

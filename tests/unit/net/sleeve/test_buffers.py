@@ -8,10 +8,10 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, Name, Slot
+from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SendSlot, SocketAddress
 from weave.net.sleeve.io.receive_buffers import ReceiveBuffers
 from weave.net.sleeve.io.udp import pack_address, unpack_address
-from weave.net.sleeve.protocol.wire import HEADER_BYTES, Kind
+from weave.net.sleeve.protocol.wire import HEADER_BYTES, DatagramType
 
 DEADLINE_MS = 5000
 Ends = tuple[socket.socket, socket.socket]
@@ -31,13 +31,13 @@ def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
         yield here, there
 
 
-def name_of(sock: socket.socket) -> Name:
-    return Name(pack_address(sock.getsockname()))
+def name_of(sock: socket.socket) -> SocketAddress:
+    return SocketAddress(pack_address(sock.getsockname()))
 
 
 def receive_joined(buffers: ReceiveBuffers, sock: socket.socket, held: int) -> tuple[int, int, int]:
     """Take in what waits; return how many fragments, bytes of the last, and the place of its sender."""
-    length, size = buffers.receive_joined(sock.fileno(), held)
+    length, size = buffers.receive_gro(sock.fileno(), held)
     count = -(-length // size)
     assert size == buffers.size or count == 1
     return count, length - (count - 1) * size, 0
@@ -65,7 +65,7 @@ def unit_from(buffers: ReceiveBuffers, sock: socket.socket, receive: Receive) ->
         _, total, index, receiver, counter = buffers.header(0)
         assert index == 0
         assert [buffers.header(at) for at in range(held)] == [
-            (Kind.DATA, total, at, receiver, counter) for at in range(held)
+            (DatagramType.DATA, total, at, receiver, counter) for at in range(held)
         ]
         if held == total:
             length = (held - 1) * buffers.room + last - HEADER_BYTES
@@ -79,7 +79,7 @@ def test_a_unit_of_any_length_arrives_in_one_piece(ends: Ends, length: int, size
     here, there = ends
     if receive is receive_many:
         there.setsockopt(SOL_UDP, UDP_GRO, 0)
-    sent, taken = Slot(size), ReceiveBuffers(size, 16)
+    sent, taken = SendSlot(size), ReceiveBuffers(size, 16)
     payload = os.urandom(length)
     sent.payload[:length] = payload
     sent.fill(77, 1 << 40, length, -(-length // sent.room))
@@ -92,7 +92,7 @@ def test_a_unit_of_any_length_arrives_in_one_piece(ends: Ends, length: int, size
 
 def test_a_slot_is_used_again_in_another_size(ends: Ends) -> None:
     here, there = ends
-    sent, taken = Slot(1472), ReceiveBuffers(1472, 16)
+    sent, taken = SendSlot(1472), ReceiveBuffers(1472, 16)
     for size in (1472, 548, 1472):
         sent.lay_out(size)
         taken.lay_out(size)
@@ -104,12 +104,12 @@ def test_a_slot_is_used_again_in_another_size(ends: Ends) -> None:
 
 
 def test_fragments_taken_singly_are_those_that_were_sent() -> None:
-    slot = Slot(548)
+    slot = SendSlot(548)
     slot.payload[:2000] = bytes(range(250)) * 8
     slot.fill(5, 6, 2000, 4)
     fragments = [slot.fragment(index) for index in range(4)]
     assert b"".join(fragment[HEADER_BYTES:] for fragment in fragments) == bytes(range(250)) * 8
-    assert [fragment[:4] for fragment in fragments] == [bytes([Kind.DATA, 4, index, 0]) for index in range(4)]
+    assert [fragment[:4] for fragment in fragments] == [bytes([DatagramType.DATA, 4, index, 0]) for index in range(4)]
 
 
 @pytest.mark.parametrize("length", [1, 15, 16, 17, 548, 549, 1400])
@@ -121,13 +121,13 @@ def test_datagrams_of_another_size_come_out_in_one_piece(ends: Ends, length: int
     poll.register(there, select.POLLIN)
     here.sendto(datagram, there.getsockname())
     assert poll.poll(DEADLINE_MS)
-    assert buffers.receive_joined(there.fileno(), 0) == (length, length)
-    assert buffers.linear(0, length) == datagram
+    assert buffers.receive_gro(there.fileno(), 0) == (length, length)
+    assert buffers.contiguous(0, length) == datagram
     here.sendto(datagram, there.getsockname())
     assert poll.poll(DEADLINE_MS)
     assert buffers.receive_many(there.fileno(), 3) == 1
     assert buffers.datagram(3) == datagram
-    assert buffers.joined_size(3) == length
+    assert buffers.gro_segment_size(3) == length
 
 
 def test_many_datagrams_come_in_one_call_each_with_its_sender(ends: Ends) -> None:
@@ -148,18 +148,18 @@ def test_many_datagrams_come_in_one_call_each_with_its_sender(ends: Ends) -> Non
 
 def test_unexpectedly_coalesced_datagrams_are_split(ends: Ends) -> None:
     here, there = ends
-    buffers, slot = ReceiveBuffers(1472, 16), Slot(1472)
+    buffers, slot = ReceiveBuffers(1472, 16), SendSlot(1472)
     payload = os.urandom(9000)
     slot.payload[:9000] = payload
     slot.fill(1, 2, 9000, 7)
     assert slot.send(here.fileno(), name_of(there)) == 0
     if there.getsockopt(SOL_UDP, UDP_GRO):
         assert buffers.receive_many(there.fileno(), 0) == 1
-        assert buffers.joined_size(0) == 1472
+        assert buffers.gro_segment_size(0) == 1472
         assert buffers.datagram(0) == b"".join(slot.fragment(index) for index in range(7))
     else:
         assert buffers.receive_many(there.fileno(), 0) == 7
-        assert [buffers.joined_size(at) for at in range(7)] == [len(slot.fragment(index)) for index in range(7)]
+        assert [buffers.gro_segment_size(at) for at in range(7)] == [len(slot.fragment(index)) for index in range(7)]
 
 
 def test_the_start_of_a_unit_moves_in_one_piece() -> None:

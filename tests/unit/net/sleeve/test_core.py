@@ -8,7 +8,7 @@ from tests.unit.net.sleeve.wires import PORT, PSK, Net, key_pair, place
 from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerConfig
 from weave.net.sleeve.protocol.keys import sleeve_psk
-from weave.net.sleeve.protocol.wire import INITIATION_BYTES, RELAY_HEAD, Key, Kind, short
+from weave.net.sleeve.protocol.wire import INITIATION_BYTES, RELAY_HEAD, DatagramType, Key, relay_id_of
 
 OTHER_PSK = sleeve_psk(b"o" * 32)
 
@@ -57,7 +57,7 @@ def test_keys_are_replaced_by_count_too() -> None:
     net.run(0.1)
     before = net.hosts["a"].core.peers["b"].current
     assert before is not None
-    before.session.counters.sent = limits.REKEY_AFTER_UNITS
+    before.session.counters.sent = limits.REKEY_AFTER_BATCHES
     net.unit("a", "b", b"one more")
     net.run(limits.PROBE_BUSY_S + 0.1)
     assert net.hosts["a"].core.peers["b"].current is not before
@@ -72,7 +72,7 @@ def test_no_counter_is_sealed_twice_under_one_key() -> None:
         for a, b in ("ab", "ba", "ca"):
             if net.established(a, b):
                 net.unit(a, b, b"%d" % number)
-    data = [datagram for _, _, datagram in net.seen if datagram[0] in (Kind.DATA, Kind.CONTROL)]
+    data = [datagram for _, _, datagram in net.seen if datagram[0] in (DatagramType.DATA, DatagramType.CONTROL)]
     assert len(data) > 600
     assert len({(datagram[0], datagram[4:16]) for datagram in data}) == len(data)
 
@@ -81,7 +81,7 @@ def test_a_wrong_password_makes_no_session_and_gets_no_answer() -> None:
     net = Net("ab", psks={"b": [OTHER_PSK]})
     net.run(5.0)
     assert not net.established("a", "b")
-    assert {datagram[0] for _, _, datagram in net.seen} == {Kind.INITIATION}
+    assert {datagram[0] for _, _, datagram in net.seen} == {DatagramType.INITIATION}
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_a_peer_that_is_not_named_gets_no_session() -> None:
     net.hosts["b"].core.set_peers([], net.now)
     net.run(3.0)
     assert not net.established("a", "b")
-    assert not net.hosts["b"].core.inboxes
+    assert not net.hosts["b"].core.receive_states
 
 
 def test_a_peer_whose_key_gives_no_handshake_stops_no_other() -> None:
@@ -151,7 +151,7 @@ def test_restarted_peer_is_reconnected_within_a_second() -> None:
 def test_quick_restart_is_not_mistaken_for_crossed_initiations(restarted: str, initiator: str) -> None:
     other = {"a": "b", "b": "a"}
     net = Net("ab")
-    net.drop = lambda source, _, data: source == place(other[initiator]) and data[0] == Kind.INITIATION
+    net.drop = lambda source, _, data: source == place(other[initiator]) and data[0] == DatagramType.INITIATION
     net.run(0.3)
     current = net.hosts[initiator].core.peers[other[initiator]].current
     assert current is not None
@@ -241,19 +241,19 @@ def test_datagrams_grow_to_the_path_mtu() -> None:
     net = Net("ab")
     net.drop = lambda _, __, datagram: len(datagram) > 1400
     net.run(2.0)
-    assert net.hosts["a"].core.peers["b"].sizes.size == 1392
+    assert net.hosts["a"].core.peers["b"].mtu_search.size == 1392
 
 
 def test_a_size_that_stops_getting_through_is_left() -> None:
     net = Net("ab")
     net.run(2.0)
-    assert net.hosts["a"].core.peers["b"].sizes.size == 1472
+    assert net.hosts["a"].core.peers["b"].mtu_search.size == 1472
     net.drop = lambda _, __, datagram: len(datagram) > 1300
     for _ in range(40):
         net.unit("a", "b", b"x")
         net.unit("b", "a", b"x")
         net.run(0.5)
-    assert net.hosts["a"].core.peers["b"].sizes.size == 1232
+    assert net.hosts["a"].core.peers["b"].mtu_search.size == 1232
 
 
 @pytest.mark.slow
@@ -293,7 +293,7 @@ def test_an_outage_longer_than_the_window_does_not_end_the_session() -> None:
     net.run(1.0)
     net.drop = lambda *_: True
     for _ in range(2 * limits.MAX_AHEAD):
-        net.hosts["a"].core.peers["b"].current.session.next_unit()  # type: ignore[union-attr]
+        net.hosts["a"].core.peers["b"].current.session.next_counter()  # type: ignore[union-attr]
     net.drop = lambda *_: False
     net.unit("a", "b", b"far" * 1000)
     net.run(1.5)
@@ -331,7 +331,7 @@ def test_a_flood_of_initiations_is_met_with_cookies_and_peers_still_get_in() -> 
         for effect in effects:
             b.take(effect.datagram, ("198.51.100.66", 1), net.now)  # type: ignore[union-attr]
     answers = [effect.datagram for effect in b.core.effects]  # type: ignore[union-attr]
-    assert any(answer[0] == Kind.COOKIE for answer in answers)
+    assert any(answer[0] == DatagramType.COOKIE for answer in answers)
     assert all(len(answer) < INITIATION_BYTES for answer in answers)
     net.run(2.0)
     assert net.established("a", "b")
@@ -396,7 +396,7 @@ def test_full_fragments_fit_through_a_third() -> None:
     partitioned = {place("a"), place("c")}
     net.drop = lambda source, to, datagram: {source, to} == partitioned or len(datagram) > 1472
     net.run(60.0)
-    assert net.hosts["a"].core.peers["c"].sizes.size == 1452
+    assert net.hosts["a"].core.peers["c"].mtu_search.size == 1452
     net.unit("a", "c", b"large" * 5000)
     net.run(0.1)
     assert net.hosts["c"].received == [b"large" * 5000]
@@ -405,9 +405,9 @@ def test_full_fragments_fit_through_a_third() -> None:
 def test_nothing_is_relayed_for_unknown_hosts() -> None:
     net = Net("abc")
     net.run(1.0)
-    take = net.hosts["b"].core.relaying.take
-    to, origin = (short(Key(key_pair(name).public)) for name in "ca")
+    take = net.hosts["b"].core.relaying.handle_relayed
+    to, origin = (relay_id_of(Key(key_pair(name).public)) for name in "ca")
     for source, claimed in ((("198.51.100.66", 1), origin), (place("c"), origin), (place("a"), b"x" * 8)):
-        assert take(RELAY_HEAD.pack(Kind.RELAYED, 1, to, claimed) + b"payload", source) is None
-    assert take(RELAY_HEAD.pack(Kind.RELAYED, 0, to, origin) + b"payload", place("a")) is None
-    assert take(RELAY_HEAD.pack(Kind.RELAYED, 1, to, origin), place("a")) is None
+        assert take(RELAY_HEAD.pack(DatagramType.RELAYED, 1, to, claimed) + b"payload", source) is None
+    assert take(RELAY_HEAD.pack(DatagramType.RELAYED, 0, to, origin) + b"payload", place("a")) is None
+    assert take(RELAY_HEAD.pack(DatagramType.RELAYED, 1, to, origin), place("a")) is None

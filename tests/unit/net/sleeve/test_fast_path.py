@@ -14,7 +14,7 @@ from tests.unit.net.sleeve.ends import FRAME_MOST, MTU, Clock, End, burst
 from weave.net.sleeve import limits
 from weave.net.sleeve.io import fast_path
 from weave.net.sleeve.io.receiver import Receiver
-from weave.net.sleeve.protocol.wire import HEADER, RELAY_HEAD, Kind
+from weave.net.sleeve.protocol.wire import HEADER, RELAY_HEAD, DatagramType
 
 SOURCE = Path(fast_path.__file__).with_suffix(".c")
 ALL_PEERS = b"\xff" * 6
@@ -39,7 +39,9 @@ def meet(clock: Clock, *ends: End) -> None:
         end.meet([other for other in ends if other is not end], clock.now)
     clock.run(
         ends,
-        lambda: all(peer.is_established and peer.sizes.size == MTU for end in ends for peer in end.core.peers.values()),
+        lambda: all(
+            peer.is_established and peer.mtu_search.size == MTU for end in ends for peer in end.core.peers.values()
+        ),
         poll_ms=1,
     )
 
@@ -57,8 +59,8 @@ def test_the_limits_in_c_are_those_of_the_sleeve() -> None:
     text = SOURCE.read_text()
     same = {name: float(value) for name, value in re.findall(r"(\w+) = ([\d.]+)", text) if hasattr(limits, name)}
     assert same == {name: getattr(limits, name) for name in same}
-    assert {"MAX_UNIT", "MAX_FRAGMENTS", "RESEND_SMALL", "NACK_TAIL_S"} <= same.keys()
-    assert int(re.search(r"LANES = (\d+)", text)[1]) == fast_path.LANES
+    assert {"MAX_BATCH", "MAX_FRAGMENTS", "RESEND_SMALL", "NACK_TAIL_S"} <= same.keys()
+    assert int(re.search(r"PEER_SLOTS = (\d+)", text)[1]) == fast_path.PEER_SLOTS
 
 
 def test_no_counter_is_reused_while_python_and_the_library_alternate(pair: tuple[End, End], clock: Clock) -> None:
@@ -70,7 +72,7 @@ def test_no_counter_is_reused_while_python_and_the_library_alternate(pair: tuple
         a.send(bytes(10) + to + a.mac + b"\x88\xb5" + os.urandom(rng.choice([64, 5_000])), clock.now)
         for datagram in b.waiting():
             kind, _, index, receiver, counter = HEADER.unpack_from(datagram)
-            if kind == Kind.DATA and not index:
+            if kind == DatagramType.DATA and not index:
                 counters.append((receiver, counter))
     assert len(counters) == 200
     assert len(set(counters)) == 200
@@ -89,7 +91,7 @@ def test_frames_arrive_despite_arbitrary_datagrams(pair: tuple[End, End], clock:
     def strange_header() -> bytes:
         total = rng.choice([0, 1, 1, 2, 50, 160, 161, 255])
         return HEADER.pack(
-            rng.choice([Kind.DATA, Kind.DATA, Kind.DATA, rng.randrange(256)]),
+            rng.choice([DatagramType.DATA, DatagramType.DATA, DatagramType.DATA, rng.randrange(256)]),
             total,
             rng.choice([0, 0, 1, total // 2, max(0, total - 1), 255]),
             rng.choice([number, number, 0, 7]),
@@ -106,7 +108,7 @@ def test_frames_arrive_despite_arbitrary_datagrams(pair: tuple[End, End], clock:
             burst(a, [*joined, joined[0][: rng.randrange(1, length)]], b.address)
             b.turn(clock.now)
     for index in range(255):  # a unit that is longer than any
-        a.sockets.send(HEADER.pack(Kind.DATA, 255, index, number, 9).ljust(size, b"x"), b.address)
+        a.sockets.send(HEADER.pack(DatagramType.DATA, 255, index, number, 9).ljust(size, b"x"), b.address)
     clock.now += 1.0
     b.turn(clock.now)
     exchange(clock, a, b, *(a.frame(b, os.urandom(length)) for length in (64, 60_000, 1_400)))
@@ -140,7 +142,7 @@ def test_the_largest_frame_of_tcp_takes_one_system_call(pair: tuple[End, End], c
 def test_one_system_call_has_no_more_segments_than_old_kernels_take(clock: Clock, is_native: bool) -> None:
     a, b = ends = End("a", is_native=is_native), End("b")
     meet(clock, *ends)
-    size = a.core.peers["b"].sizes.size = min(limits.SIZES)
+    size = a.core.peers["b"].mtu_search.size = min(limits.SIZES)
     for _ in range(3):  # the library sends the second and third
         a.send(a.frame(b, bytes(64_360)), clock.now)
         pieces = [len(b.sock.recv(FRAME_MOST)) for _ in range(2)]
@@ -176,7 +178,7 @@ def test_peers_with_datagrams_of_different_sizes_do_not_disturb_each_other(
 ) -> None:
     a, b, c = ends = [End(name, is_native=True) for name in "abc"]
     meet(clock, *ends)
-    a.core.peers["b"].sizes.size = min(limits.SIZES)
+    a.core.peers["b"].mtu_search.size = min(limits.SIZES)
     for end in (a, c):
         exchange(clock, end, b, end.frame(b, b"open the lane"))
     split = []
@@ -187,7 +189,7 @@ def test_peers_with_datagrams_of_different_sizes_do_not_disturb_each_other(
         end.send(frame, clock.now)
         b.turn(clock.now)
     assert b.frames == frames
-    assert Kind.DATA not in split
+    assert DatagramType.DATA not in split
     for end in ends:
         end.close()
 
@@ -198,7 +200,7 @@ def test_a_mac_that_moved_is_found_at_its_new_peer(clock: Clock) -> None:
     exchange(clock, a, b, a.frame(b, b"to b"))
     a.sender.macs[b.mac] = "c"
     assert a.fast_path is not None
-    a.fast_path.forget_macs()
+    a.fast_path.flush_macs()
     exchange(clock, a, c, a.frame(b, b"to c"))
     for end in ends:
         end.close()
@@ -208,9 +210,12 @@ def test_only_relayed_units_from_a_peer_pause_the_library(clock: Clock) -> None:
     a, b, c = ends = [End(name, is_native=True) for name in "abc"]
     meet(clock, *ends)
     assert b.fast_path is not None
-    head = RELAY_HEAD.pack(Kind.RELAYED, 1, b.core.peers["c"].short, b.core.peers["a"].short)
-    to_b = RELAY_HEAD.pack(Kind.RELAYED, 0, a.core.peers["b"].short, b.core.peers["c"].short)
-    unit, probe = to_b + bytes([Kind.DATA]).ljust(100, b"x"), head + bytes([Kind.CONTROL]).ljust(100, b"x")
+    head = RELAY_HEAD.pack(DatagramType.RELAYED, 1, b.core.peers["c"].relay_id, b.core.peers["a"].relay_id)
+    to_b = RELAY_HEAD.pack(DatagramType.RELAYED, 0, a.core.peers["b"].relay_id, b.core.peers["c"].relay_id)
+    unit, probe = (
+        to_b + bytes([DatagramType.DATA]).ljust(100, b"x"),
+        head + bytes([DatagramType.CONTROL]).ljust(100, b"x"),
+    )
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as outsider:
         for sender, datagram in ((outsider, unit), (outsider, unit[:1]), (a.sock, probe)):
             sender.sendto(datagram, b.address)
@@ -225,7 +230,7 @@ def test_only_relayed_units_from_a_peer_pause_the_library(clock: Clock) -> None:
 
 
 def test_more_peers_than_lanes_are_all_reached(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fast_path, "LANES", 2)
+    monkeypatch.setattr(fast_path, "PEER_SLOTS", 2)
     ends = [End(name, is_native=True) for name in "abcde"]
     meet(clock, *ends)
     for _ in range(3):
@@ -255,7 +260,7 @@ def test_undelivered_frames_are_counted_after_a_flood_from_unknown_hosts(pair: t
     b.bridge.shutdown(socket.SHUT_RD)
     a.send(a.frame(b, b"nobody takes it"), clock.now)
     assert b.fast_path is not None
-    b.fast_path.turn(clock.now)
+    b.fast_path.forward_queued(clock.now)
     assert b.receiver.counters == {f"frames not delivered: {os.strerror(errno.EPIPE)}": 1}
 
 

@@ -14,7 +14,7 @@ from tests.unit.net.sleeve.ends import MTU, Clock, End, burst
 from tests.unit.net.sleeve.test_fast_path import meet
 from tests.unit.net.sleeve.test_relayed import SO_NO_CHECK, SPOILS, expected, head, passed_on, singly
 from weave.net.sleeve import limits
-from weave.net.sleeve.protocol.wire import HEADER, RELAY_HEAD, Kind
+from weave.net.sleeve.protocol.wire import HEADER, RELAY_HEAD, DatagramType
 
 FRAGMENTS = 20
 
@@ -28,9 +28,11 @@ class Relay:
 
     def fragments(self) -> list[bytes]:
         """Return the datagrams of a frame batch from a to c."""
-        header = RELAY_HEAD.pack(Kind.RELAYED, 1, self.b.core.peers["c"].short, self.b.core.peers["a"].short)
+        header = RELAY_HEAD.pack(
+            DatagramType.RELAYED, 1, self.b.core.peers["c"].relay_id, self.b.core.peers["a"].relay_id
+        )
         return [
-            (header + HEADER.pack(Kind.DATA, FRAGMENTS, index, 1, 1) + os.urandom(MTU))[:MTU]
+            (header + HEADER.pack(DatagramType.DATA, FRAGMENTS, index, 1, 1) + os.urandom(MTU))[:MTU]
             for index in range(FRAGMENTS)
         ]
 
@@ -38,7 +40,7 @@ class Relay:
         """Run b's fast path; return the datagrams that c receives."""
         assert self.b.fast_path is not None
         self.b.receiver.relayed_at = 0.0
-        self.b.fast_path.turn(self.now)
+        self.b.fast_path.forward_queued(self.now)
         return self.c.waiting()
 
     def forward(self, datagrams: list[bytes], sender: End | None = None) -> list[bytes]:
@@ -113,7 +115,7 @@ def test_route_ends_when_a_peer_is_removed(relay: Relay, removed: str) -> None:
 
 
 def test_route_ends_when_the_next_hop_is_down(relay: Relay) -> None:
-    relay.b.core.peers["c"].probes.lost_in_row = limits.PROBES_LOST
+    relay.b.core.peers["c"].probes.consecutive_losses = limits.PROBES_LOST
     assert not relay.forward(relay.fragments())
 
 

@@ -26,7 +26,7 @@ def pair(request: pytest.FixtureRequest, clock: Clock) -> Iterator[tuple[End, En
     a, b = (End(name, joins="joined" in request.param, is_native="native" in request.param) for name in "ab")
     a.meet([b], clock.now)
     b.meet([a], clock.now)
-    clock.run([a, b], lambda: a.knows(b) and b.knows(a) and a.core.peers["b"].sizes.size == 1472)
+    clock.run([a, b], lambda: a.knows(b) and b.knows(a) and a.core.peers["b"].mtu_search.size == 1472)
     yield a, b
     for end in (a, b):
         end.close()
@@ -35,8 +35,8 @@ def pair(request: pytest.FixtureRequest, clock: Clock) -> Iterator[tuple[End, En
 def sealed(end: End, other: End, payload: bytes, now: float) -> list[bytes]:
     """Have a large unit sealed and sent; return its datagrams."""
     end.bridge.send(end.frame(other, payload))
-    end.sender.pump(now)
-    [slot] = [slot for slot in end.sender.kept.values() if slot.key == max(end.sender.kept)]
+    end.sender.process_queued(now)
+    [slot] = [slot for slot in end.sender.sent_slots.values() if slot.key == max(end.sender.sent_slots)]
     return [slot.fragment(index) for index in range(slot.total)]
 
 
@@ -159,7 +159,7 @@ def test_the_newest_unit_is_delivered_once_it_is_whole_and_is_not_taken_for_lost
     clock.run([a, b], lambda: bool(b.frames))
     assert b.frames == [a.frame(b, payload)]
     clock.run([a, b], lambda: not b.core.incomplete)
-    assert not any(inbox.recovery.lost for inbox in b.core.inboxes.values())
+    assert not any(inbox.recovery.lost for inbox in b.core.receive_states.values())
 
 
 def test_small_units_that_are_lost_are_sent_again_too(pair: tuple[End, End], clock: Clock) -> None:
@@ -167,9 +167,9 @@ def test_small_units_that_are_lost_are_sent_again_too(pair: tuple[End, End], clo
     payloads = [os.urandom(A_DATAGRAM) for _ in range(10)]
     for number, payload in enumerate(payloads):
         a.bridge.send(a.frame(b, payload))
-        a.sender.pump(clock.now)
+        a.sender.process_queued(clock.now)
         if number in (2, 3, 7):
-            b.receiver.pump(clock.now)
+            b.receiver.process_queued(clock.now)
             lose(b)
     lose(b)
     a.bridge.send(a.frame(b, b"the last"))
@@ -184,7 +184,7 @@ def test_bulk_that_comes_upon_a_quiet_time_is_taken_in_whole(pair: tuple[End, En
     for frames in ([bulk[0]], single, bulk):
         for frame in frames:
             a.bridge.send(frame)
-            a.sender.pump(clock.now)
+            a.sender.process_queued(clock.now)
         b.turn(clock.now)
         b.turn(clock.now)
     assert b.frames == [bulk[0], *single, *bulk]
@@ -199,7 +199,7 @@ def test_small_units_that_the_kernel_joined_all_arrive(pair: tuple[End, End], cl
     lose(b)
     for payload in payloads:
         a.bridge.send(a.frame(b, payload))
-        a.sender.pump(clock.now)
+        a.sender.process_queued(clock.now)
     burst(a, b.waiting(), b.address)
     b.turn(clock.now)
     assert b.frames == [a.frame(b, payload) for payload in payloads]
@@ -207,7 +207,7 @@ def test_small_units_that_the_kernel_joined_all_arrive(pair: tuple[End, End], cl
 
 def test_garbage_costs_nothing_but_a_count(pair: tuple[End, End], clock: Clock) -> None:
     a, b = pair
-    receiver = next(iter(b.core.inboxes))
+    receiver = next(iter(b.core.receive_states))
     for size in (1, 15, 16, 17, 32, 100, 1472, 1473, 9000):
         for kind in range(8):
             a.sockets.send(bytes([kind]) + os.urandom(size - 1), b.address)

@@ -8,10 +8,10 @@ import pytest
 from tests.unit.net.sleeve.ends import Clock, End
 from tests.unit.net.sleeve.wires import PSK, Net, place
 from weave.net.bridge.queries import queries
-from weave.net.containers.frames import announcement
+from weave.net.containers.frames import gratuitous_frame
 from weave.net.model import Mac, Packed
 from weave.net.sleeve import limits
-from weave.net.sleeve.control.messages import Peers, Reader, Status, frame
+from weave.net.sleeve.control.messages import MessageReader, PeerList, Status, frame
 from weave.net.sleeve.idle import QUEUE_FULL, WAKE_FAILED
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import stays_in_cluster
@@ -68,8 +68,8 @@ def test_an_idle_link_sends_nothing_keeps_no_keys_and_counts_as_established() ->
     net.seen.clear()
     net.run(600)
     assert {frozenset(each[:2]) for each in net.seen} == {frozenset((A, R)), frozenset((B, R))}
-    assert not link(net).inboxes()
-    assert not link(net, "b", "a").inboxes()
+    assert not link(net).receive_states()
+    assert not link(net, "b", "a").receive_states()
     status = link(net).status()
     assert (status.established, status.idle, status.address, status.loss) == (True, True, B, 0.0)
     assert status.rtt_s is not None
@@ -241,8 +241,8 @@ def test_the_queue_is_bounded_and_a_link_that_does_not_wake_is_reported_down() -
 
 def test_the_router_and_the_sleeve_exchange_the_idle_state() -> None:
     peers = idle().hosts["a"].core.peers.values()
-    sent = Peers(tuple(replace(peer.config, other_cluster=peer.is_idle) for peer in peers), is_all=True)
-    configs, status = Reader().feed(frame(sent) + frame(Status(tuple(peer.status() for peer in peers), {})))
+    sent = PeerList(tuple(replace(peer.config, other_cluster=peer.is_idle) for peer in peers), is_last=True)
+    configs, status = MessageReader().feed(frame(sent) + frame(Status(tuple(peer.status() for peer in peers), {})))
     assert configs == sent
     assert isinstance(status, Status)
     assert [peer.idle for peer in status.peers] == [True, False]
@@ -258,8 +258,8 @@ def test_the_router_and_the_sleeve_exchange_the_idle_state() -> None:
         ([b""], False),
         ([MLD[:60]], False),
         ([IGMP[:23] + b"\x11" + IGMP[24:]], False),
-        ([announcement(Mac(bytes(6)), Packed(bytes(16)))], False),
-        ([IGMP, announcement(Mac(bytes(6)), Packed(bytes(4)))], False),
+        ([gratuitous_frame(Mac(bytes(6)), Packed(bytes(16)))], False),
+        ([IGMP, gratuitous_frame(Mac(bytes(6)), Packed(bytes(4)))], False),
     ],
 )
 def test_only_periodic_multicast_stays_in_the_cluster(frames: list[bytes], stays: bool) -> None:

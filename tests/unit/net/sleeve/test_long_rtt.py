@@ -9,8 +9,8 @@ import pytest
 
 from tests.unit.net.sleeve.wires import Net, place
 from weave.net.sleeve import limits
-from weave.net.sleeve.peer import Inbox
-from weave.net.sleeve.protocol.wire import Address, Kind
+from weave.net.sleeve.peer import ReceiveState
+from weave.net.sleeve.protocol.wire import Address, DatagramType
 
 
 def far(round_trip_s: float, seed: int = 0) -> Net:
@@ -30,14 +30,14 @@ def talk(net: Net, seconds: float) -> list[bytes]:
 
 
 def initiations(net: Net, name: str) -> list[bytes]:
-    return [data for source, _, data in net.seen if source == place(name) and data[0] == Kind.INITIATION]
+    return [data for source, _, data in net.seen if source == place(name) and data[0] == DatagramType.INITIATION]
 
 
 def begun_by_b(source: Address, _: Address, data: bytes) -> bool:
-    return source == place("b") and data[0] == Kind.INITIATION
+    return source == place("b") and data[0] == DatagramType.INITIATION
 
 
-def current(net: Net) -> tuple[Inbox, Inbox]:
+def current(net: Net) -> tuple[ReceiveState, ReceiveState]:
     a, b = net.hosts["a"].core.peers["b"].current, net.hosts["b"].core.peers["a"].current
     assert a is not None
     assert b is not None
@@ -104,7 +104,7 @@ def test_an_older_peer_that_keeps_only_the_latest_session_connects_quickly() -> 
             net.unit("a", "b", b"hello")
         for inbox in there.pending[:-1]:
             there.pending.remove(inbox)
-            del net.hosts["b"].core.inboxes[inbox.session.local]
+            del net.hosts["b"].core.receive_states[inbox.session.local]
     assert have_one_session(net)
 
 
@@ -113,9 +113,9 @@ def test_a_session_taken_up_late_does_not_end_one_begun_since() -> None:
     held: list[bytes] = []
 
     def holds(source: Address, to: Address, data: bytes) -> bool:
-        if source == place("a") and data[0] == Kind.CONTROL:
+        if source == place("a") and data[0] == DatagramType.CONTROL:
             held.append(data)
-        return data[0] == Kind.CONTROL or begun_by_b(source, to, data)
+        return data[0] == DatagramType.CONTROL or begun_by_b(source, to, data)
 
     net.drop = holds
     while not held:
@@ -135,7 +135,7 @@ def test_replayed_initiations_do_not_evict_an_answered_one() -> None:
     net.drop = lambda *_: True
     net.run(30.0)
     net.drop = begun_by_b
-    while not net.hosts["b"].core.inboxes:
+    while not net.hosts["b"].core.receive_states:
         net.run(0.1)
     for recorded in initiations(net, "a")[: limits.MAX_INITIATIONS - 1]:
         net.hosts["b"].take(recorded, place("c"), net.now)
@@ -148,4 +148,4 @@ def test_pending_sessions_are_bounded() -> None:
     net.drop = lambda source, *_: source == place("b")
     net.run(60.0)
     assert len(initiations(net, "a")) > limits.MAX_INITIATIONS
-    assert len(net.hosts["b"].core.inboxes) == limits.MAX_INITIATIONS
+    assert len(net.hosts["b"].core.receive_states) == limits.MAX_INITIATIONS

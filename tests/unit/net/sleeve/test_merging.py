@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from tests.unit.net.sleeve.ends import MTU, Clock, End
 from tests.unit.net.sleeve.wires import fragments_of, split
-from weave.net.sleeve.io.merging import merged
-from weave.net.sleeve.limits import MAX_SEGMENTS, MAX_UNIT
-from weave.net.sleeve.protocol.wire import RECORD_LENGTH, TAG_BYTES, SleeveError, records
+from weave.net.sleeve.io.merging import coalesced_frames
+from weave.net.sleeve.limits import MAX_BATCH, MAX_SEGMENTS
+from weave.net.sleeve.protocol.wire import RECORD_LENGTH, TAG_BYTES, SleeveError, frames_of
 
 MACS = bytes.fromhex("02000000000b02000000000a")
 ALONE = struct.Struct("<BBHHHH")
@@ -60,7 +60,7 @@ def unit(frames: list[bytes]) -> memoryview:
 
 
 def in_python(frames: list[bytes]) -> list[bytes]:
-    return [b"".join(parts) for parts in merged(unit(frames))]
+    return [b"".join(parts) for parts in coalesced_frames(unit(frames))]
 
 
 class Native:
@@ -74,7 +74,7 @@ class Native:
         self.clock.run(
             ends,
             lambda: all(
-                peer.is_established and peer.sizes.size == MTU for end in ends for peer in end.core.peers.values()
+                peer.is_established and peer.mtu_search.size == MTU for end in ends for peer in end.core.peers.values()
             ),
         )
         self.written([self.a.frame(self.b, b"the first opens a lane")])
@@ -83,10 +83,10 @@ class Native:
         plain = bytes(unit(frames))
         peer = self.a.core.peers["b"]
         assert peer.current is not None
-        session, size = peer.current.session, peer.sizes.size
-        counter, total = session.next_unit(), fragments_of(len(plain) + TAG_BYTES, size)
+        session, size = peer.current.session, peer.mtu_search.size
+        counter, total = session.next_counter(), fragments_of(len(plain) + TAG_BYTES, size)
         headers = [session.header(counter, total, index) for index in range(total)]
-        for datagram in split(headers, session.seal_unit(counter, total, plain), size):
+        for datagram in split(headers, session.encrypt_batch(counter, total, plain), size):
             self.a.sockets.send(datagram, self.b.address)
         self.b.frames.clear()
         self.clock.run([self.b], lambda: bool(self.b.frames))
@@ -160,7 +160,7 @@ FRAMES = st.builds(
 @pytest.mark.slow
 @given(frames=st.lists(FRAMES, min_size=1, max_size=40))
 def test_whatever_comes_every_frame_comes_out_in_its_place(written: Written, frames: list[bytes]) -> None:
-    assume(len(unit(frames)) < MAX_UNIT - TAG_BYTES)
+    assume(len(unit(frames)) < MAX_BATCH - TAG_BYTES)
     out = [small for each in written(frames) for small in cut(each)]
     assert [without_number(each) for each in out] == [without_number(each) for each in frames]
 
@@ -198,7 +198,7 @@ def test_a_unit_cut_short_gives_the_frames_before_the_cut(frames: list[bytes], d
     whole = unit(frames)
     out: list[bytes] = []
     try:
-        for parts in merged(whole[: data.draw(st.integers(0, len(whole) - 1))]):
+        for parts in coalesced_frames(whole[: data.draw(st.integers(0, len(whole) - 1))]):
             out += cut(b"".join(parts))
     except SleeveError:
         pass
@@ -207,7 +207,7 @@ def test_a_unit_cut_short_gives_the_frames_before_the_cut(frames: list[bytes], d
 
 
 @pytest.mark.parametrize("broken", [b"\0", b"\0\0\0", b"\5\0\0\0abcd", b"\xff\xff\xff\xff"])
-@pytest.mark.parametrize("read", [records, merged])
+@pytest.mark.parametrize("read", [frames_of, coalesced_frames])
 def test_a_record_that_is_not_whole_is_refused(read: Callable[[memoryview], Iterator[object]], broken: bytes) -> None:
     several = read(memoryview(b"".join([unit([frame(b"a")]), broken])))
     next(several)

@@ -11,12 +11,12 @@ from weave.errors import RemoteError
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.messages import (
     Keys,
-    Macs,
+    MacUpdate,
     Message,
-    Peers,
+    MessageReader,
+    PeerList,
     ProcessInfo,
     Quit,
-    Reader,
     Status,
     decode,
     frame,
@@ -26,23 +26,23 @@ from weave.net.sleeve.control.messages import (
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.peer import ReorderBuffer
-from weave.net.sleeve.probe_stats import ProbeStats, SizeSearch
-from weave.net.sleeve.protocol.handshake_limiter import Bucket, HandshakeLimiter, Verdict, open_cookie
+from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
+from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, TokenBucket, Verdict, decrypt_cookie
 from weave.net.sleeve.protocol.keys import sleeve_psk, tag, tag_key
 from weave.net.sleeve.protocol.reassembly import Reassembly
-from weave.net.sleeve.protocol.recovery import Recovery
+from weave.net.sleeve.protocol.recovery import LossRecovery
 from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     HEADER_BYTES,
     RELAY_BYTES,
     TAG_BYTES,
+    AddressHint,
     Control,
     Echo,
-    Hint,
     Key,
     LocateRequest,
-    MissingUnit,
+    MissingBatch,
     Nack,
     Probe,
     SleeveError,
@@ -112,7 +112,7 @@ def test_what_waits_for_fragments_is_bounded() -> None:
 
 def test_a_unit_longer_than_any_is_thrown_away() -> None:
     reassembly = Reassembly(ReplayWindow())
-    for index in range(limits.MAX_UNIT // 8000 + 1):
+    for index in range(limits.MAX_BATCH // 8000 + 1):
         reassembly.add(0, 20, index, bytes(8000), 0.0)
     assert not reassembly.partial
 
@@ -120,29 +120,29 @@ def test_a_unit_longer_than_any_is_thrown_away() -> None:
 # -- recovery ------------------------------------------------------------------------------------------------------
 
 
-def recovery() -> tuple[Recovery, Reassembly, ReplayWindow]:
+def recovery() -> tuple[LossRecovery, Reassembly, ReplayWindow]:
     window = ReplayWindow()
     reassembly = Reassembly(window)
-    return Recovery(window, reassembly), reassembly, window
+    return LossRecovery(window, reassembly), reassembly, window
 
 
-def arrive(it: Recovery, window: ReplayWindow, counter: int, now: float) -> None:
+def arrive(it: LossRecovery, window: ReplayWindow, counter: int, now: float) -> None:
     before = window.highest
     window.mark(counter)
-    it.arrived(counter, before, now)
+    it.record_arrival(counter, before, now)
 
 
 def test_a_gap_is_asked_for_after_a_moment_and_a_few_times() -> None:
     it, _, window = recovery()
     arrive(it, window, 0, 0.0)
     arrive(it, window, 3, 1.0)
-    assert it.due(1.0, 0.01) == []
-    assert it.due(1.0 + limits.NACK_DELAY_S, 0.01) == [MissingUnit(1, 0), MissingUnit(2, 0)]
+    assert it.due_requests(1.0, 0.01) == []
+    assert it.due_requests(1.0 + limits.NACK_DELAY_S, 0.01) == [MissingBatch(1, 0), MissingBatch(2, 0)]
     asked = 1
     now = 1.0
     while not it.is_idle:
         now += 0.05
-        asked += bool(it.due(now, 0.01))
+        asked += bool(it.due_requests(now, 0.01))
     assert asked == limits.NACKS
     assert it.lost == 2
 
@@ -152,7 +152,7 @@ def test_reordering_alone_requests_no_retransmission() -> None:
     for counter in (0, 2, 1):
         arrive(it, window, counter, 1.0)
     assert it.is_idle
-    assert it.due(9.0, 0.0) == []
+    assert it.due_requests(9.0, 0.0) == []
 
 
 def test_of_an_incomplete_unit_only_what_lacks_is_asked_for() -> None:
@@ -161,14 +161,14 @@ def test_of_an_incomplete_unit_only_what_lacks_is_asked_for() -> None:
     reassembly.add(1, 4, 0, b"a", 1.0)
     reassembly.add(1, 4, 2, b"c", 1.0)
     assert it.deadline() == 1.0 + limits.NACK_TAIL_S
-    assert it.due(1.0 + limits.NACK_TAIL_S, 0.0) == [MissingUnit(1, 0b1010)]
+    assert it.due_requests(1.0 + limits.NACK_TAIL_S, 0.0) == [MissingBatch(1, 0b1010)]
 
 
 def test_a_long_hole_is_an_outage_and_not_asked_for_as_a_whole() -> None:
     it, _, window = recovery()
     arrive(it, window, 0, 1.0)
     arrive(it, window, 100_000, 1.0)
-    assert len(it.due(2.0, 0.0)) == limits.MAX_NACK_ITEMS
+    assert len(it.due_requests(2.0, 0.0)) == limits.MAX_NACK_ITEMS
     assert it.lost == 100_000 - 1 - limits.MAX_MISSING
 
 
@@ -179,9 +179,9 @@ def test_nack_fits_the_smallest_datagram_and_a_second_requests_the_rest(total: i
     for counter in range(1, 101) if total > 1 else ():
         reassembly.add(counter, total, 0, b"a", 1.0)
     arrive(it, window, 101, 1.0)
-    asked: list[MissingUnit] = []
+    asked: list[MissingBatch] = []
     while it.deadline() <= 2.0:
-        units = it.due(2.0, 0.1)
+        units = it.due_requests(2.0, 0.1)
         message = encode_control(Nack(tuple(units)))
         assert decode_control(message) == Nack(tuple(units))
         assert RELAY_BYTES + HEADER_BYTES + len(message) + TAG_BYTES <= limits.SIZES[0]
@@ -194,21 +194,21 @@ def test_nack_fits_the_smallest_datagram_and_a_second_requests_the_rest(total: i
 
 def test_units_are_delivered_in_order() -> None:
     reorder_buffer = ReorderBuffer()
-    reorder_buffer.hold(3, b"3", 0.0, 0.0)
-    reorder_buffer.hold(2, b"2", 0.0, 0.0)
+    reorder_buffer.add(3, b"3", 0.0, 0.0)
+    reorder_buffer.add(2, b"2", 0.0, 0.0)
     assert reorder_buffer.release(1, 0.001) == []
-    reorder_buffer.hold(1, b"1", 0.002, 0.0)
+    reorder_buffer.add(1, b"1", 0.002, 0.0)
     assert reorder_buffer.release(None, 0.002) == [b"1", b"2", b"3"]
     assert not reorder_buffer.waiting
 
 
 def test_no_unit_waits_for_ever_nor_do_too_many() -> None:
     reorder_buffer = ReorderBuffer()
-    reorder_buffer.hold(3, b"3", 0.0, 10.0)
+    reorder_buffer.add(3, b"3", 0.0, 10.0)
     assert reorder_buffer.release(1, limits.HOLD_MAX_S) == [b"3"]
-    assert reorder_buffer.passed == 3
+    assert reorder_buffer.skipped_through == 3
     for counter in range(5, 200):
-        reorder_buffer.hold(counter, bytes(60_000), 1.0, 10.0)
+        reorder_buffer.add(counter, bytes(60_000), 1.0, 10.0)
         if reorder_buffer.release(4, 1.0):
             break
     assert counter < 5 + limits.HOLD_BYTES // 60_000 + 2
@@ -220,9 +220,9 @@ def test_no_unit_waits_for_ever_nor_do_too_many() -> None:
 def test_probes_without_an_echo_count_as_lost() -> None:
     probes = ProbeStats()
     for number in range(1, 101):
-        probes.sent(number, float(number))
+        probes.record_sent(number, float(number))
         if number % 4:
-            probes.echoed(number, number + 0.01)
+            probes.record_echo(number, number + 0.01)
     assert 0.1 < probes.loss < 0.4
     assert probes.rtt_s == pytest.approx(0.01)
 
@@ -230,23 +230,23 @@ def test_probes_without_an_echo_count_as_lost() -> None:
 def test_an_outage_that_is_over_is_no_loss() -> None:
     probes = ProbeStats()
     for number in range(1, 60):
-        probes.sent(number, float(number))
+        probes.record_sent(number, float(number))
         if not 20 <= number < 40:
-            probes.echoed(number, number + 0.01)
+            probes.record_echo(number, number + 0.01)
         elif number > 30:
             assert probes.loss > 0.3
     assert probes.loss == 0
 
 
 def test_sizes_go_up_by_what_got_through_and_down_by_what_vanished() -> None:
-    search = SizeSearch(1472)
+    search = PathMtuSearch(1472)
     assert search.size == limits.FIRST_SIZE
     assert set(search.candidates(0.0)) == {1372, 1392, 1432, 1452, 1472}
     assert search.candidates(0.0) == []
-    assert search.passed(1432)
-    assert not search.passed(1392)
-    assert not search.passed(8972), "more than our own device carries"
-    assert [search.vanished(1.0) for _ in range(limits.SIZE_PROBES_LOST)] == [False, False, True]
+    assert search.record_success(1432)
+    assert not search.record_success(1392)
+    assert not search.record_success(8972), "more than our own device carries"
+    assert [search.record_loss(1.0) for _ in range(limits.SIZE_PROBES_LOST)] == [False, False, True]
     assert search.size == limits.FIRST_SIZE
 
 
@@ -261,9 +261,9 @@ CONTROLS: list[Control] = [
     Echo(0, 9, HERE, supports_trials=False),
     Echo(0, 9, THERE),
     Echo(0, 9, None),
-    Nack((MissingUnit(1, 0), MissingUnit(1 << 50, 1 << 159))),
+    Nack((MissingBatch(1, 0), MissingBatch(1 << 50, 1 << 159))),
     LocateRequest(KEY),
-    Hint(KEY, THERE),
+    AddressHint(KEY, THERE),
 ]
 
 
@@ -288,8 +288,8 @@ def test_unknown_control_type_is_skipped() -> None:
 
 MESSAGES: list[Message] = [
     Keys(b"s" * 32, (b"k" * 32, b"l" * 32)),
-    Peers((PeerConfig("h2", KEY, (HERE, THERE)),), is_all=True),
-    Macs(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), is_fresh=False),
+    PeerList((PeerConfig("h2", KEY, (HERE, THERE)),), is_last=True),
+    MacUpdate(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), replaces_all=False),
     Quit(),
     ProcessInfo(1, 99),
     Status(
@@ -305,7 +305,7 @@ MESSAGES: list[Message] = [
 
 @pytest.mark.parametrize("message", MESSAGES)
 def test_messages_to_the_process_survive_byte_by_byte(message: Message) -> None:
-    reader = Reader()
+    reader = MessageReader()
     found = [each for byte in frame(message) for each in reader.feed(bytes([byte]))]
     assert found == [message]
 
@@ -315,22 +315,22 @@ def test_malformed_message_from_a_router_is_rejected() -> None:
         with pytest.raises(RemoteError):
             decode(body)
     with pytest.raises(RemoteError):
-        list(Reader().feed(b"\xff" * 8))
+        list(MessageReader().feed(b"\xff" * 8))
 
 
 def test_long_lists_are_cut_into_messages() -> None:
     configs = [PeerConfig(f"h{number}", KEY, (HERE,)) for number in range(2500)]
     parts = peers_messages(configs)
-    assert [part.is_all for part in parts if isinstance(part, Peers)] == [False, False, True]
-    assert [peer for part in parts if isinstance(part, Peers) for peer in part.peers] == configs
-    assert peers_messages([]) == [Peers((), is_all=True)]
+    assert [part.is_last for part in parts if isinstance(part, PeerList)] == [False, False, True]
+    assert [peer for part in parts if isinstance(part, PeerList) for peer in part.peers] == configs
+    assert peers_messages([]) == [PeerList((), is_last=True)]
     macs = {number.to_bytes(6): "h2" for number in range(9000)}
-    assert [part.is_fresh for part in macs_messages(macs, is_fresh=True) if isinstance(part, Macs)] == [
+    assert [part.replaces_all for part in macs_messages(macs, replaces_all=True) if isinstance(part, MacUpdate)] == [
         True,
         False,
         False,
     ]
-    assert macs_messages({}, is_fresh=False) == []
+    assert macs_messages({}, replaces_all=False) == []
 
 
 def test_repr_hides_the_keys() -> None:
@@ -348,39 +348,39 @@ def test_the_key_of_the_sleeve_is_not_that_of_the_mesh() -> None:
 def pair() -> tuple[SleeveSession, SleeveSession]:
     one, two = b"1" * 32, b"2" * 32
     return (
-        SleeveSession(local=1, remote=2, keys=(one, two), is_initiator=True, now=0.0),
-        SleeveSession(local=2, remote=1, keys=(two, one), is_initiator=False, now=0.0),
+        SleeveSession(local_index=1, remote_index=2, keys=(one, two), is_initiator=True, now=0.0),
+        SleeveSession(local_index=2, remote_index=1, keys=(two, one), is_initiator=False, now=0.0),
     )
 
 
 def test_units_and_control_have_nonces_of_their_own_under_one_key() -> None:
     a, b = pair()
-    sealed = a.seal_unit(a.next_unit(), 1, b"frame")
-    control = a.seal_control(b"frame")
+    sealed = a.encrypt_batch(a.next_counter(), 1, b"frame")
+    control = a.encrypt_control(b"frame")
     assert sealed != control[16:]
-    assert b.open_unit(0, 1, sealed) == b"frame"
-    assert b.open_control(control) == (b"frame", True)
+    assert b.decrypt_batch(0, 1, sealed) == b"frame"
+    assert b.decrypt_control(control) == (b"frame", True)
 
 
 def test_the_number_of_fragments_is_authenticated() -> None:
     a, b = pair()
-    sealed = a.seal_unit(a.next_unit(), 2, b"frame")
+    sealed = a.encrypt_batch(a.next_counter(), 2, b"frame")
     with pytest.raises(SleeveError):
-        b.open_unit(0, 3, sealed)
+        b.decrypt_batch(0, 3, sealed)
     with pytest.raises(SleeveError):
-        b.open_unit(1, 2, sealed)
-    assert b.open_unit(0, 2, sealed) == b"frame"
+        b.decrypt_batch(1, 2, sealed)
+    assert b.decrypt_batch(0, 2, sealed) == b"frame"
 
 
 def test_what_came_once_does_not_come_again() -> None:
     a, b = pair()
-    sealed, control = a.seal_unit(a.next_unit(), 1, b"frame"), a.seal_control(b"word")
-    b.open_unit(0, 1, sealed)
-    b.open_control(control)
+    sealed, control = a.encrypt_batch(a.next_counter(), 1, b"frame"), a.encrypt_control(b"word")
+    b.decrypt_batch(0, 1, sealed)
+    b.decrypt_control(control)
     with pytest.raises(SleeveError, match="twice"):
-        b.open_unit(0, 1, sealed)
+        b.decrypt_batch(0, 1, sealed)
     with pytest.raises(SleeveError, match="twice"):
-        b.open_control(control)
+        b.decrypt_control(control)
 
 
 def test_a_session_ends_by_age_and_by_count() -> None:
@@ -390,7 +390,7 @@ def test_a_session_ends_by_age_and_by_count() -> None:
     assert not b.needs_rekey(limits.REKEY_AFTER_S)
     assert b.needs_rekey(limits.REKEY_AFTER_S + limits.REKEY_GRACE_S)
     assert not a.is_usable(limits.REJECT_AFTER_S)
-    a.counters.sent = limits.REKEY_AFTER_UNITS
+    a.counters.sent = limits.REKEY_AFTER_BATCHES
     assert a.needs_rekey(1.0)
 
 
@@ -398,7 +398,7 @@ def test_a_session_ends_by_age_and_by_count() -> None:
 
 
 def test_a_bucket_gives_its_burst_and_then_its_rate() -> None:
-    bucket = Bucket(10.0, 3.0)
+    bucket = TokenBucket(10.0, 3.0)
     assert [bucket.take(0.0) for _ in range(4)] == [True, True, True, False]
     assert [bucket.take(0.15) for _ in range(2)] == [True, False]
 
@@ -410,7 +410,7 @@ def test_a_cookie_is_good_for_its_address_alone_and_not_for_ever() -> None:
     while door.decide(b"x", rng.randbytes(16), bytes(16), HERE, now) is Verdict.SERVE:
         pass
     key, first = tag_key(PSK, KEY), rng.randbytes(16)
-    cookie = open_cookie(door.cookie_for(key, first, 7, HERE, now), key, first)
+    cookie = decrypt_cookie(door.cookie_for(key, first, 7, HERE, now), key, first)
     assert cookie is not None
     second = tag(cookie, b"signed")
     assert door.decide(b"signed", rng.randbytes(16), second, THERE, now) is Verdict.COOKIE
@@ -423,5 +423,5 @@ def test_a_forged_cookie_is_none() -> None:
     door = HandshakeLimiter(random.Random(1).randbytes)
     key, first = tag_key(PSK, KEY), b"1" * 16
     datagram = door.cookie_for(key, first, 7, HERE, 1.0)
-    assert open_cookie(datagram, key, b"2" * 16) is None
-    assert open_cookie(datagram[:-1] + b"\0", key, first) is None
+    assert decrypt_cookie(datagram, key, b"2" * 16) is None
+    assert decrypt_cookie(datagram[:-1] + b"\0", key, first) is None

@@ -28,7 +28,7 @@ class Road:
         rtts: tuple[float, float] = (0.001, 0.002),
     ) -> None:
         self.comparison = PathComparison()
-        self.comparison.choose(["b"], 0.0)
+        self.comparison.choose_relay(["b"], 0.0)
         self.rng = random.Random(seed)
         self.losses = direct, through
         self.rtts = rtts
@@ -43,11 +43,11 @@ class Road:
             self._try()
             urgent = self.comparison.is_urgent(self.now, is_suspect=False)
             self.now = self.comparison.next_at(limits.TRIAL_URGENT_S if urgent else limits.TRIAL_BUSY_S)
-            self.comparison.reconcile(self.now)
+            self.comparison.expire_probes(self.now)
             if self.comparison.should_switch(self.now):
                 self.changes.append(self.now)
-                self.comparison.use(None if self.comparison.is_relayed else "b", self.now)
-            self.comparison.choose(["b"], self.now)
+                self.comparison.set_relay(None if self.comparison.is_relayed else "b", self.now)
+            self.comparison.choose_relay(["b"], self.now)
         return self
 
     def _try(self) -> None:
@@ -55,7 +55,7 @@ class Road:
         number = self.comparison.start_pair(self.now)
         for path in PathKind:
             if self.rng.random() >= self.losses[path](self.now):
-                self.comparison.answered(number, path, self.now + self.rtts[path])
+                self.comparison.record_reply(number, path, self.now + self.rtts[path])
 
 
 def always(loss: float) -> Loss:
@@ -181,7 +181,7 @@ def test_holddown_grows_with_each_flap(losses: list[float], span_s: float, seed:
 
 def test_dead_path_is_used_once_it_responds_steadily() -> None:
     road = Road(direct=lambda now: float(now < 50))
-    road.comparison.use("b", 0.0)
+    road.comparison.set_relay("b", 0.0)
     road.run(60.0)
     assert len(road.changes) == 1
     assert 50 < road.changes[0] < 57
@@ -190,12 +190,12 @@ def test_dead_path_is_used_once_it_responds_steadily() -> None:
 def test_next_relay_is_tried_when_one_is_unusable() -> None:
     comparison, now, tried = PathComparison(), 0.0, []
     for _ in range(60):
-        comparison.choose(["b", "d"], now)
+        comparison.choose_relay(["b", "d"], now)
         tried.append(comparison.relay)
         number = comparison.start_pair(now)
-        comparison.answered(number, PathKind.DIRECT, now)
+        comparison.record_reply(number, PathKind.DIRECT, now)
         now += 2 * limits.TRIAL_TIMEOUT_S
-        comparison.reconcile(now)
+        comparison.expire_probes(now)
     assert set(tried) == {"b", "d"}
     assert sum(one != other for one, other in itertools.pairwise(tried)) <= 60 / limits.TRIALS_ENOUGH
 
@@ -204,10 +204,10 @@ def test_measurements_are_available_soon_after_a_switch() -> None:
     road = Road(2, direct=always(0.5))
     while not road.changes:
         road.run(0.1)
-    assert road.comparison.is_unknown
+    assert road.comparison.lacks_samples
     assert road.comparison.quality_of(PathKind.DIRECT) is None
     road.run(5 * limits.TRIALS_ENOUGH * limits.TRIAL_BUSY_S)
-    assert not road.comparison.is_unknown
+    assert not road.comparison.lacks_samples
     direct, through = (road.comparison.quality_of(path) for path in PathKind)
     assert direct is not None
     assert through is not None
@@ -217,12 +217,12 @@ def test_measurements_are_available_soon_after_a_switch() -> None:
 
 def test_unsolicited_or_late_echo_is_ignored() -> None:
     comparison = PathComparison()
-    comparison.answered(7, PathKind.DIRECT, 1.0)
+    comparison.record_reply(7, PathKind.DIRECT, 1.0)
     for at in range(limits.TRIALS_ENOUGH):
         number = comparison.start_pair(10.0 * at)
-        comparison.answered(number, PathKind.RELAYED, 10.0 * at + 0.5)
-        comparison.answered(number, PathKind.RELAYED, 10.0 * at + 0.7)
-        comparison.answered(number, PathKind.DIRECT, 10.0 * at + limits.TRIAL_TIMEOUT_S + 0.1)
-        comparison.reconcile(10.0 * at + 5)
+        comparison.record_reply(number, PathKind.RELAYED, 10.0 * at + 0.5)
+        comparison.record_reply(number, PathKind.RELAYED, 10.0 * at + 0.7)
+        comparison.record_reply(number, PathKind.DIRECT, 10.0 * at + limits.TRIAL_TIMEOUT_S + 0.1)
+        comparison.expire_probes(10.0 * at + 5)
     assert comparison.quality_of(PathKind.DIRECT) == PathQuality(1.0, None)
     assert comparison.quality_of(PathKind.RELAYED) == PathQuality(0.0, 0.5)

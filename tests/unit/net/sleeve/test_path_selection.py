@@ -13,7 +13,7 @@ from tests.unit.net.sleeve.wires import DELAY_S, Net, place
 from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerStatus
 from weave.net.sleeve.protocol import wire
-from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, Kind
+from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, DatagramType
 
 EASY_S = 3.0
 """Until all are established."""
@@ -161,9 +161,9 @@ def test_no_relay_loop_forms_when_all_paths_are_bad() -> None:
         talk.spoil(one, other, 0.3)
     talk.run(300.0)
     assert len(talk.comparison) <= 8
-    hops = [datagram[1] for _, _, datagram in talk.net.seen if datagram[0] == Kind.RELAYED]
+    hops = [datagram[1] for _, _, datagram in talk.net.seen if datagram[0] == DatagramType.RELAYED]
     assert set(hops) <= {0, 1}
-    assert not any(datagram[0] == datagram[RELAY_BYTES] == Kind.RELAYED for _, _, datagram in talk.net.seen)
+    assert not any(datagram[0] == datagram[RELAY_BYTES] == DatagramType.RELAYED for _, _, datagram in talk.net.seen)
 
 
 @pytest.mark.slow
@@ -173,7 +173,7 @@ def test_relay_does_not_amplify() -> None:
     talk.run(60.0)
     flow: Counter[bool] = Counter()
     for source, _, datagram in talk.net.seen:
-        if datagram[0] == Kind.RELAYED:
+        if datagram[0] == DatagramType.RELAYED:
             flow[source == place("b")] += 1
     assert flow[True] <= flow[False]
 
@@ -194,7 +194,7 @@ def test_peers_that_exchange_nothing_are_not_compared() -> None:
     net.run(30.0)
     before = len(net.seen)
     net.run(60.0)
-    assert not any(datagram[0] == Kind.RELAYED for _, _, datagram in net.seen[before:])
+    assert not any(datagram[0] == DatagramType.RELAYED for _, _, datagram in net.seen[before:])
 
 
 def test_older_peers_get_no_trials_and_are_probed_by_handshakes(monkeypatch: pytest.MonkeyPatch) -> None:

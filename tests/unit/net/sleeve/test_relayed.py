@@ -14,9 +14,9 @@ import pytest
 
 from tests.unit.net.sleeve.ends import MTU, Clock, End, burst
 from weave.net.sleeve import limits
-from weave.net.sleeve.model import SendDatagram
-from weave.net.sleeve.probe_stats import SizeSearch
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, RELAY_HEAD, Address, Kind
+from weave.net.sleeve.effects import SendDatagram
+from weave.net.sleeve.probe_stats import PathMtuSearch
+from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, RELAY_HEAD, Address, DatagramType
 from weave.net.sleeve.relaying import Relaying
 
 A_DATAGRAM = 1200
@@ -49,7 +49,7 @@ def trio(request: pytest.FixtureRequest, clock: Clock) -> Iterator[Trio]:
         end.meet([other for other in ends if other is not end], clock.now)
     found = Trio(a, b, c)
     full = MTU - RELAY_BYTES
-    found.run(clock, lambda: a.core.peers["c"].sizes.size == full == c.core.peers["a"].sizes.size, 0.05)
+    found.run(clock, lambda: a.core.peers["c"].mtu_search.size == full == c.core.peers["a"].mtu_search.size, 0.05)
     assert a.core.peers["c"].relay == "b"
     for here, there in 2 * ((a, c), (c, a)):  # so that all know how bulk comes
         here.send(here.frame(there, bytes(60_000)), clock.now)
@@ -74,7 +74,7 @@ def sealed(trio: Trio, payload: bytes, now: float) -> list[bytes]:
 
 def passed_on(datagrams: list[bytes]) -> list[bytes]:
     return [
-        RELAY_HEAD.pack(Kind.RELAYED, 0, *RELAY_HEAD.unpack_from(datagram)[2:]) + datagram[RELAY_BYTES:]
+        RELAY_HEAD.pack(DatagramType.RELAYED, 0, *RELAY_HEAD.unpack_from(datagram)[2:]) + datagram[RELAY_BYTES:]
         for datagram in datagrams
     ]
 
@@ -127,7 +127,7 @@ def test_what_is_asked_for_is_sent_again_at_once(trio: Trio, clock: Clock, size:
     trio.b.turn(clock.now)
     trio.c.turn(clock.now)
     clock.now += limits.NACK_TAIL_S
-    trio.c.core.recover(clock.now)
+    trio.c.core.send_nacks(clock.now)
     for end in (trio.c, trio.b, trio.a):
         end.turn(clock.now)
     assert trio.b.waiting() == sent
@@ -140,14 +140,14 @@ def test_what_is_asked_for_is_sent_again_at_once(trio: Trio, clock: Clock, size:
 @pytest.mark.parametrize("size", [1400, 1500, 60_000, 64_000, 65_000])
 def test_fragments_leave_each_with_the_relay_header_and_none_is_too_long(trio: Trio, clock: Clock, size: int) -> None:
     datagrams = sealed(trio, os.urandom(size), clock.now)
-    *_, slot = trio.a.sender.kept.values()
-    head = RELAY_HEAD.pack(Kind.RELAYED, 1, trio.a.core.peers["c"].short, trio.c.core.peers["a"].short)
+    *_, slot = trio.a.sender.sent_slots.values()
+    head = RELAY_HEAD.pack(DatagramType.RELAYED, 1, trio.a.core.peers["c"].relay_id, trio.c.core.peers["a"].relay_id)
     assert datagrams == [head + slot.fragment(index) for index in range(slot.total)]
     assert [len(datagram) for datagram in datagrams[:-1]] == [MTU] * (slot.total - 1)
 
 
 def test_relay_header_reduces_every_size() -> None:
-    search = SizeSearch(9000, RELAY_BYTES)
+    search = PathMtuSearch(9000, RELAY_BYTES)
     assert search.size == limits.FIRST_SIZE - RELAY_BYTES
     assert {size + RELAY_BYTES for size in search.candidates(0.0)} == {
         size for size in limits.SIZES if size > limits.FIRST_SIZE
@@ -168,7 +168,7 @@ def test_what_is_passed_on_goes_at_once_and_differs_in_the_hops_alone(
     datagrams = sealed(trio, os.urandom(60_000), clock.now)[-count:]
     assert len(datagrams) == count
     sending(trio.a, datagrams, trio.b.address)
-    trio.b.receiver.pump(clock.now)
+    trio.b.receiver.process_queued(clock.now)
     assert trio.c.waiting() == passed_on(datagrams)
     assert not trio.b.core.effects
 
@@ -177,7 +177,7 @@ def test_each_is_passed_on_by_itself_where_the_kernel_sends_no_burst(trio: Trio,
     datagrams = sealed(trio, os.urandom(60_000), clock.now)
     burst(trio.a, datagrams, trio.b.address)
     trio.b.sock.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, 1)  # such a socket may not
-    trio.b.receiver.pump(clock.now)
+    trio.b.receiver.process_queued(clock.now)
     assert trio.c.waiting() == passed_on(datagrams)
 
 
@@ -200,7 +200,7 @@ SPOILS: list[Callable[[bytes], bytes]] = [
     *(partial(flip, at=at) for at in (0, 2, 4, 11, 12, 15, 16, 19)),
     *(
         lambda datagram, kind=kind: datagram[:RELAY_BYTES] + bytes([kind]) + datagram[RELAY_BYTES + 1 :]  # type: ignore[misc]
-        for kind in (Kind.CONTROL, Kind.RELAYED)
+        for kind in (DatagramType.CONTROL, DatagramType.RELAYED)
     ),
 ]
 
@@ -208,9 +208,9 @@ SPOILS: list[Callable[[bytes], bytes]] = [
 def expected(relaying: Relaying, datagrams: list[bytes], source: Address) -> list[tuple[Address, bytes]]:
     """Return the datagrams that must be forwarded when each is filtered individually."""
     taken = [
-        relaying.take(datagram, source)
+        relaying.handle_relayed(datagram, source)
         for datagram in datagrams
-        if datagram[0] == Kind.RELAYED and len(datagram) > HEADER_BYTES
+        if datagram[0] == DatagramType.RELAYED and len(datagram) > HEADER_BYTES
     ]
     return [(each.address, each.datagram) for each in taken if isinstance(each, SendDatagram)]
 
@@ -224,7 +224,7 @@ def check(trio: Trio, sender: End, datagrams: list[bytes], now: float) -> None:
     for end in (trio.a, trio.c):
         end.waiting()
     burst(sender, datagrams, b.address)
-    b.receiver.pump(now)
+    b.receiver.process_queued(now)
     assert [(end.address, datagram) for end in (trio.a, trio.c) for datagram in end.waiting()] == sorted(
         wanted, key=lambda sent: sent[0] == trio.c.address
     )
@@ -314,7 +314,7 @@ def test_the_rest_of_a_unit_that_does_not_come_is_asked_for(trio: Trio, clock: C
     b, c, payload = trio.b, trio.c, os.urandom(60_000)
     burst(b, passed_on(sealed(trio, payload, clock.now))[:30], c.address)
     c.turn(clock.now)
-    assert clock.now < c.receiver.held_until <= clock.now + limits.NACK_TAIL_S
+    assert clock.now < c.receiver.partial_deadline <= clock.now + limits.NACK_TAIL_S
     trio.run(clock, lambda: bool(c.frames))
     assert c.frames == [trio.a.frame(c, payload)]
 
@@ -361,7 +361,9 @@ def test_a_forged_fragment_is_found_out_and_the_unit_comes_again(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at", [0, 7, FRAGMENTS - 1])
-@pytest.mark.parametrize("fields", [(2, 3, 4), (Kind.DATA, 0, 0), (Kind.DATA, 255, 3), (Kind.DATA, FRAGMENTS, 41)])
+@pytest.mark.parametrize(
+    "fields", [(2, 3, 4), (DatagramType.DATA, 0, 0), (DatagramType.DATA, 255, 3), (DatagramType.DATA, FRAGMENTS, 41)]
+)
 def test_what_lies_between_the_fragments_of_a_unit_costs_no_other(
     trio: Trio, clock: Clock, at: int, fields: tuple[int, int, int]
 ) -> None:

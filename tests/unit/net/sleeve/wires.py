@@ -11,10 +11,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.model import Effect, Notice, PeerConfig, Resend, SendDatagram, SendQueued
-from weave.net.sleeve.peer import Inbox, Peer
+from weave.net.sleeve.effects import Effect, PathEvent, Resend, SendDatagram, SendQueued
+from weave.net.sleeve.model import PeerConfig
+from weave.net.sleeve.peer import Peer, ReceiveState
 from weave.net.sleeve.protocol.keys import sleeve_psk
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, Address, Key, Kind, SleeveError
+from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, Address, DatagramType, Key, SleeveError
 from weave.noise.keys import KeyPair
 
 PORT = 6783
@@ -49,7 +50,7 @@ class Host:
     core: SleeveCore
     address: Address
     received: list[bytes] = field(default_factory=list)
-    notices: list[Notice] = field(default_factory=list)
+    notices: list[PathEvent] = field(default_factory=list)
     kept: dict[tuple[int, int], list[bytes]] = field(default_factory=dict)
 
     def unit(self, peer: str, plain: bytes, now: float) -> list[tuple[bytes, Address]]:
@@ -60,9 +61,9 @@ class Host:
         assert there.current is not None
         assert there.address is not None
         session = there.current.session
-        counter, total = session.next_unit(), fragments_of(len(plain) + 16, there.sizes.size)
-        sealed = session.seal_unit(counter, total, plain)
-        room = there.sizes.size - HEADER_BYTES
+        counter, total = session.next_counter(), fragments_of(len(plain) + 16, there.mtu_search.size)
+        sealed = session.encrypt_batch(counter, total, plain)
+        room = there.mtu_search.size - HEADER_BYTES
         datagrams = [
             session.header(counter, total, index) + sealed[index * room : (index + 1) * room] for index in range(total)
         ]
@@ -72,18 +73,18 @@ class Host:
         return [(datagram, there.address) for datagram in datagrams]
 
     def take(self, datagram: bytes, source: Address, now: float) -> None:
-        if datagram and datagram[0] == Kind.RELAYED:
-            taken = self.core.relaying.take(datagram, source)
+        if datagram and datagram[0] == DatagramType.RELAYED:
+            taken = self.core.relaying.handle_relayed(datagram, source)
             if isinstance(taken, SendDatagram):
                 self.core.effects.append(taken)
             elif taken is not None:
                 self.take(*taken, now)
             return
-        if not datagram or datagram[0] != Kind.DATA or len(datagram) <= HEADER_BYTES:
-            self.core.datagram(datagram, source, now)
+        if not datagram or datagram[0] != DatagramType.DATA or len(datagram) <= HEADER_BYTES:
+            self.core.handle_datagram(datagram, source, now)
             return
         _, total, index, receiver, counter = HEADER.unpack_from(datagram)
-        inbox = self.core.inboxes.get(receiver)
+        inbox = self.core.receive_states.get(receiver)
         if inbox is None:
             return
         self.core.incomplete[receiver] = inbox
@@ -93,16 +94,16 @@ class Host:
         if sealed is not None:
             self._open(inbox, counter, total, sealed, source, now)
 
-    def _open(self, inbox: Inbox, counter: int, total: int, sealed: bytes, source: Address, now: float) -> None:
-        before = inbox.session.seen.highest
+    def _open(self, inbox: ReceiveState, counter: int, total: int, sealed: bytes, source: Address, now: float) -> None:
+        before = inbox.session.replay_window.highest
         try:
-            plain = inbox.session.open_unit(counter, total, sealed)
+            plain = inbox.session.decrypt_batch(counter, total, sealed)
         except SleeveError:
-            if inbox.session.seen.is_new(counter):
+            if inbox.session.replay_window.is_new(counter):
                 inbox.recovery.note_forged(counter, now)
             return
         self.received.append(plain)
-        self.core.unit_authenticated(inbox, counter, before, source, now)
+        self.core.batch_authenticated(inbox, counter, before, source, now)
 
 
 class Net:
@@ -173,7 +174,7 @@ class Net:
             case SendQueued(peer, batches):
                 for batch in batches:
                     self.unit(host.name, peer.config.name, batch)
-            case Notice():
+            case PathEvent():
                 host.notices.append(effect)
             case Resend(peer, receiver, units, address):
                 for unit in units:

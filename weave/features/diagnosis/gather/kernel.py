@@ -152,7 +152,7 @@ def route_to(
 def device_name(netlink: Netlink, index: int) -> str:
     """Return the name of a device, or its index if it has just been removed."""
     try:
-        return inspection.link_at(netlink, index).name
+        return inspection.link_by_index(netlink, index).name
     except NetlinkFailure:
         return str(index)
 

@@ -10,7 +10,7 @@ from weave.features.diagnosis.gather.process import disk
 from weave.net.host import inspection
 from weave.netlink import messages
 from weave.netlink.connection import Netlink
-from weave.netlink.replies import read_forward
+from weave.netlink.replies import read_fdb_entry
 
 TUNNEL = "vxlan-"
 """The name prefix of the VXLAN interfaces, which are ports of the weave bridge."""
@@ -23,9 +23,9 @@ def read_host_state(host: str, state_directory: Path) -> tuple[Report, HostFacts
         tunnels = [link for link in links if link.name.startswith(TUNNEL) and link.master]
         bridge = next((link for link in links if tunnels and link.index == tunnels[0].master), None)
         entries = [
-            read_forward(body)
+            read_fdb_entry(body)
             for link in tunnels
-            for body in netlink.dump(messages.dump_forwarding(link.index), "list forwarding entries")
+            for body in netlink.dump(messages.dump_fdb(link.index), "list forwarding entries")
         ]
         addresses = [] if bridge is None else [*map(str, inspection.interface_addresses(netlink, bridge.index))]
     hosts = sorted({entry.vtep for entry in entries if entry.vtep is not None and not entry.vtep.is_loopback}, key=str)

@@ -116,7 +116,11 @@ def _is_syn_answered(source: IPAddress | None, destination: IPAddress, port: int
     def send(flags: int, number: int, padding: int) -> None:
         segment = _TCP.pack(own_port, port, number, 0, flags, 0xFFFF, 0, 0) + bytes(padding & ~1)  # whole 16-bit words
         addresses = ip_address(raw.getsockname()[0]).packed + destination.packed
-        raw.send(with_checksum(segment, at=16, pseudo=addresses + raw.proto.to_bytes(2) + len(segment).to_bytes(2)))
+        raw.send(
+            with_checksum(
+                segment, offset=16, pseudo_header=addresses + raw.proto.to_bytes(2) + len(segment).to_bytes(2)
+            )
+        )
 
     family, port_at = (socket.AF_INET, 22) if destination.version == 4 else (socket.AF_INET6, 2)
     with socket.socket(family) as reserved, socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
@@ -153,4 +157,4 @@ def echo(mark: int, size: int, *, is_v4: bool, number: int = 1) -> bytes:
     """Return an ICMP echo request (RFC 792, RFC 4443). The kernel adds the checksum of ICMPv6."""
     kind, content = (8 if is_v4 else 128), bytes(size)
     header = _ECHO.pack(kind, 0, 0, mark, number)
-    return (with_checksum(header, at=2) if is_v4 else header) + content
+    return (with_checksum(header, offset=2) if is_v4 else header) + content

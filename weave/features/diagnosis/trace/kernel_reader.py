@@ -23,7 +23,7 @@ from weave.features.diagnosis.gather.underlay import loss_causes
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to, underlay_of
 from weave.features.diagnosis.trace.path import Flow, KernelState
 from weave.net import Datapath
-from weave.net.host.namespace import namespace, run_in_netns, run_there_async
+from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 
 T = TypeVar("T")
 MAX_CONTAINERS = 100
@@ -113,7 +113,7 @@ class KernelReader:
         if endpoint.is_host:
             return await trio.to_thread.run_sync(job)
         with namespace(self.namespace_of(endpoint)) as descriptor:
-            return await run_there_async(descriptor, lambda _: job())
+            return await run_in_netns_async(descriptor, lambda _: job())
 
     async def containers(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""
@@ -160,7 +160,7 @@ class KernelReader:
         """Return a trace step for each recent repair of datapath drift on this host."""
         now = trio.current_time()
         return [
-            step(REPAIRED, "ok", f"{item.subject}: until {now - item.at:.0f} s ago, {item.text}")
+            step(REPAIRED, "ok", f"{item.subject}: until {now - item.repaired_at:.0f} s ago, {item.text}")
             for item in self._datapath.repairs.recent(now)
         ]
 

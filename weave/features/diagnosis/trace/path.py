@@ -21,7 +21,7 @@ from weave.features.diagnosis.trace.endpoints import (
     link_to,
     service_of,
 )
-from weave.net import InsideState, NextHop
+from weave.net import ContainerLinkState, NextHop
 
 VXLAN_PORT = 6784
 
@@ -114,7 +114,7 @@ def lan_directions(
 class KernelState:
     """The kernel state of this host that affects one direction of a trace."""
 
-    inside: InsideState | None
+    inside: ContainerLinkState | None
     """The container's interface; None if it does not exist, or if reading it failed with `read_error`."""
     entries: NextHop | None
     """The neighbour and FDB entries for the destination; None if no endpoint has its address."""

@@ -16,7 +16,7 @@ from weave.features.diagnosis.conclusion import DENIED
 from weave.features.diagnosis.findings.host import NPC_FIX, NPC_STOPPED
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import Flow
-from weave.net.containers.admission import is_guarded
+from weave.net.containers.admission import has_policy_table
 
 TIMEOUT_S = 1.0
 MAX_UNMATCHED = 3
@@ -106,7 +106,7 @@ class PolicyController:
 
 def _is_guarded() -> bool:
     with suppress(WeaveError):
-        return is_guarded()
+        return has_policy_table()
     return False
 
 

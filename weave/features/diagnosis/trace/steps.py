@@ -22,7 +22,7 @@ from weave.features.diagnosis.trace.endpoints import underlay_of
 from weave.features.diagnosis.trace.filters import filter_steps
 from weave.features.diagnosis.trace.path import TracePath, as_step
 from weave.features.diagnosis.trace.routes import address_step, route_steps
-from weave.net import InsideState, NextHop
+from weave.net import ContainerLinkState, NextHop
 
 MAX_PORTS_SHOWN = 8
 
@@ -104,7 +104,7 @@ def _container(path: TracePath) -> Iterator[StepReport]:
         ]
 
 
-def _interface_faults(path: TracePath, inside: InsideState) -> Iterator[StepReport]:
+def _interface_faults(path: TracePath, inside: ContainerLinkState) -> Iterator[StepReport]:
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
     kernel, mtu = path.kernel, path.report["Bridge"]["MTU"]
     if not inside.on_bridge:

@@ -29,7 +29,7 @@ from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.concurrency import gather
-from weave.system.recent import Recent
+from weave.system.recent import CachedResult
 from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
@@ -44,7 +44,7 @@ class Tracer:
     """Checks the settings on the path between two endpoints, on both hosts."""
 
     def __init__(
-        self, *, mesh: MeshService, reader: KernelReader, policy: PolicyController, report: Recent[Report]
+        self, *, mesh: MeshService, reader: KernelReader, policy: PolicyController, report: CachedResult[Report]
     ) -> None:
         self.calls = RpcChannel(mesh, TRACE, self._respond, 2 * MAX_CONCURRENT)
         self._mesh = mesh

@@ -32,8 +32,8 @@ from weave.features.docker.names import DockerNames
 from weave.labels import is_key, is_value
 from weave.logs import fields
 from weave.net import Datapath
-from weave.net.containers.hidden_routes import hide_routes, show_routes
-from weave.net.host.namespace import namespace, run_there_async
+from weave.net.containers.hidden_routes import hide_routes, restore_routes
+from weave.net.host.namespace import namespace, run_in_netns_async
 
 log = logging.getLogger("weave.docker")
 
@@ -152,7 +152,7 @@ class Sandboxes:
                 return False
             if endpoint in sandbox.specs:
                 await self._containers.attach(replace(sandbox.specs[endpoint], fqdns=()))
-            await _in_namespace(sandbox.netns, show_routes)
+            await _in_namespace(sandbox.netns, restore_routes)
             return True
 
     async def _is_moved(self, sandbox: Sandbox) -> bool:
@@ -207,7 +207,7 @@ async def _in_namespace(netns: Path, job: Callable[[], object]) -> object:
     """Run a blocking job in a container's network namespace; return None if the job fails or the namespace is gone."""
     try:
         with suppress(LocalError), namespace(netns) as descriptor:
-            return await run_there_async(descriptor, lambda _: job())
+            return await run_in_netns_async(descriptor, lambda _: job())
     except EnvironmentFailure as exc:
         log.warning("cannot configure a container's network namespace", extra=fields(reason=exc))
     return None

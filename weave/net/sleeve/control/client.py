@@ -18,16 +18,16 @@ from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.net.sleeve import limits
-from weave.net.sleeve.control.command import command
+from weave.net.sleeve.control.command import sleeve_command
 from weave.net.sleeve.control.messages import (
     VERSION,
     Keys,
-    Macs,
+    MacUpdate,
     Message,
-    Peers,
+    MessageReader,
+    PeerList,
     ProcessInfo,
     Quit,
-    Reader,
     Status,
     frame,
     macs_messages,
@@ -88,9 +88,9 @@ class SleeveClient:
         self._connected = False
         self._process: trio.Process | None = None
         """The sleeve process that this client started. A second one is never started while it runs."""
-        self._awaited = False
+        self._is_starting = False
         """Whether the started sleeve process has yet to send its first `Hello` message."""
-        self._awaited_since = 0.0
+        self._starting_since = 0.0
 
     # -- desired state ------------------------------------------------------------------------------------------
 
@@ -104,7 +104,7 @@ class SleeveClient:
         fresh = {mac: name for mac, name in macs.items() if self._macs.get(mac) != name}
         if dropped or fresh:
             self._macs = dict(macs)
-            self._send(macs_messages({**dropped, **fresh}, is_fresh=False))
+            self._send(macs_messages({**dropped, **fresh}, replaces_all=False))
         if desired:
             self._has_peers.set()
 
@@ -121,7 +121,7 @@ class SleeveClient:
             with trio.fail_after(limits.HELLO_DEADLINE_S):
                 stream = await trio.open_unix_socket(str(self._config.socket))
                 async with stream:
-                    return (await self._read_greeting(stream, Reader()))[1]
+                    return (await self._read_greeting(stream, MessageReader()))[1]
         except (OSError, RemoteError, trio.TooSlowError, trio.BrokenResourceError):
             return PreviousConfig()
 
@@ -154,18 +154,22 @@ class SleeveClient:
         stream, reader = await self._connect()
         async with stream:
             self.failure = None
-            self._outbox = [self._config.keys, *macs_messages(self._macs, is_fresh=True), *peers_messages(self._peers)]
+            self._outbox = [
+                self._config.keys,
+                *macs_messages(self._macs, replaces_all=True),
+                *peers_messages(self._peers),
+            ]
             self._connected = True
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, stream)
                 failure = await self._read(stream, reader)
                 nursery.cancel_scope.cancel()
-        self._awaited_since = trio.current_time()
+        self._starting_since = trio.current_time()
         raise failure
 
-    async def _connect(self) -> tuple[trio.SocketStream, Reader]:
+    async def _connect(self) -> tuple[trio.SocketStream, MessageReader]:
         """Return a connection to a sleeve process of the router's version, starting the process if necessary."""
-        stream = await self._await_external() if self._config.is_apart else None
+        stream = await self._wait_for_standalone() if self._config.is_apart else None
         with trio.fail_after(2 * limits.HELLO_DEADLINE_S):
             while True:
                 await self._kill_unresponsive()
@@ -174,15 +178,15 @@ class SleeveClient:
                     await self._start_if_needed()
                     await trio.sleep(_POLL_S)
                     continue
-                reader = Reader()
+                reader = MessageReader()
                 try:
                     hello, _ = await self._read_greeting(stream, reader)
                 except BaseException:
                     await trio.aclose_forcefully(stream)
                     raise
                 if hello.version == VERSION:
-                    log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._awaited))
-                    self._awaited = False
+                    log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._is_starting))
+                    self._is_starting = False
                     return stream, reader
                 if self._config.is_apart:
                     await stream.aclose()
@@ -192,7 +196,7 @@ class SleeveClient:
                 await _quit(stream)
                 stream = None
 
-    async def _await_external(self) -> trio.SocketStream:
+    async def _wait_for_standalone(self) -> trio.SocketStream:
         """Wait until the standalone sleeve process is listening, and return a connection to it."""
         while True:
             stream = await _try_socket(self._config.socket)
@@ -211,32 +215,36 @@ class SleeveClient:
         """Start a sleeve process, unless the previously started process is still running."""
         if self._process is not None and self._process.poll() is None:
             return
-        if self._process is not None and self._awaited:
-            self._awaited = False
+        if self._process is not None and self._is_starting:
+            self._is_starting = False
             raise EnvironmentFailure(
                 f"the sleeve process exited with status {self._process.returncode}; its output is in the router's log"
             )
-        self._process, self._awaited, self._awaited_since = await self._start(), True, trio.current_time()
+        self._process = await self._start()
+        self._is_starting = True
+        self._starting_since = trio.current_time()
 
     async def _kill_unresponsive(self) -> None:
         """Kill the started sleeve process if it did not respond in time."""
         process = self._process
         if process is None or process.poll() is not None:
             return
-        if trio.current_time() - self._awaited_since > limits.START_DEADLINE_S:
+        if trio.current_time() - self._starting_since > limits.START_DEADLINE_S:
             log.warning("the sleeve process did not start in time; killing it", extra=fields(pid=process.pid))
             process.kill()
             await process.wait()
-            self._awaited = False
+            self._is_starting = False
 
     async def _start(self) -> trio.Process:
         config = self._config
-        argv = command(config.socket, config.device, config.listen, config.port, config.most)
+        argv = sleeve_command(config.socket, config.device, config.listen, config.port, config.most)
         self.starts += 1
         # A new session: a signal to the router's process group must not end the sleeve.
         return await trio.lowlevel.open_process(argv, stdin=subprocess.DEVNULL, start_new_session=True)
 
-    async def _read_greeting(self, stream: trio.SocketStream, reader: Reader) -> tuple[ProcessInfo, PreviousConfig]:
+    async def _read_greeting(
+        self, stream: trio.SocketStream, reader: MessageReader
+    ) -> tuple[ProcessInfo, PreviousConfig]:
         peers: list[PeerConfig] = []
         macs: dict[bytes, str] = {}
         with trio.fail_after(limits.HELLO_DEADLINE_S):
@@ -246,9 +254,9 @@ class SleeveClient:
                     raise RemoteError("the sleeve process closed its control socket before reporting its version")
                 for message in reader.feed(data):
                     match message:
-                        case Peers():
+                        case PeerList():
                             peers += message.peers
-                        case Macs():
+                        case MacUpdate():
                             macs.update(message.macs)
                         case ProcessInfo():
                             return message, PreviousConfig(tuple(peers), macs)
@@ -257,7 +265,8 @@ class SleeveClient:
 
     async def _write(self, stream: trio.SocketStream) -> None:
         while True:
-            messages, self._outbox = self._outbox, []
+            messages = self._outbox
+            self._outbox = []
             self._has_messages = trio.Event()
             try:
                 for message in messages:
@@ -267,7 +276,7 @@ class SleeveClient:
             if not self._outbox:
                 await self._has_messages.wait()
 
-    async def _read(self, stream: trio.SocketStream, reader: Reader) -> RemoteError:
+    async def _read(self, stream: trio.SocketStream, reader: MessageReader) -> RemoteError:
         """Read messages from the sleeve process until the connection ends; return the reason for the disconnect."""
         while True:
             try:
@@ -287,7 +296,8 @@ class SleeveClient:
     def _update_status(self, status: Status) -> None:
         before = {name: (peer.established, peer.address) for name, peer in self.statuses.items()}
         self.statuses = {peer.name: peer for peer in status.peers}
-        self.counters, self.has_fast_path = status.counters, status.has_fast_path
+        self.counters = status.counters
+        self.has_fast_path = status.has_fast_path
         if before != {name: (peer.established, peer.address) for name, peer in self.statuses.items()}:
             self.on_change()
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from weave.addresses import IPAddress
 
 
-def command(socket: Path, device: str, listen: IPAddress | None, port: int, most: int) -> list[str]:
-    """Return the command that starts a sleeve process; `most` is the largest UDP payload that this host can send."""
+def sleeve_command(socket: Path, device: str, listen: IPAddress | None, port: int, max_payload: int) -> list[str]:
+    """Return the command that starts a sleeve process; this host can send UDP payloads up to `max_payload`."""
     argv = [
         sys.executable,
         "-P",
@@ -20,6 +20,6 @@ def command(socket: Path, device: str, listen: IPAddress | None, port: int, most
         "--port",
         str(port),
         "--most",
-        str(most),
+        str(max_payload),
     ]
     return argv if listen is None else [*argv, "--listen", str(listen)]

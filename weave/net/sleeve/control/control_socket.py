@@ -13,7 +13,7 @@ from pathlib import Path
 
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.logs import fields
-from weave.net.sleeve.control.messages import Message, Reader, frame
+from weave.net.sleeve.control.messages import Message, MessageReader, frame
 
 log = logging.getLogger("weave.sleeve")
 
@@ -28,7 +28,7 @@ class RouterConnection:
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
-        self.reader = Reader()
+        self.reader = MessageReader()
         self.unsent = bytearray()
 
 

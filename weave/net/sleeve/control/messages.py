@@ -52,19 +52,22 @@ class Keys:
 
 
 @dataclass(frozen=True, slots=True)
-class Peers:
-    """One chunk of the peer list; `is_all` marks the last chunk."""
+class PeerList:
+    """One chunk of the peer list; `is_last` marks the last chunk."""
 
     peers: tuple[PeerConfig, ...]
-    is_all: bool
+    is_last: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Macs:
-    """An update of the MAC-to-peer table. An empty peer name deletes an entry; `is_fresh` clears the table first."""
+class MacUpdate:
+    """An update of the MAC-to-peer table.
+
+    An empty peer name deletes an entry; `replaces_all` clears the table first.
+    """
 
     macs: tuple[tuple[bytes, str], ...]
-    is_fresh: bool
+    replaces_all: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,10 +93,10 @@ class Status:
     """False if the sleeve forwards all frames in Python."""
 
 
-Message = Keys | Peers | Macs | Quit | ProcessInfo | Status
+Message = Keys | PeerList | MacUpdate | Quit | ProcessInfo | Status
 
 
-class Reader:
+class MessageReader:
     """Split a byte stream into messages."""
 
     def __init__(self) -> None:
@@ -115,23 +118,23 @@ class Reader:
 
 def frame(message: Message) -> bytes:
     """Encode a message between the router and the sleeve process, and prefix it with its length."""
-    body = pack(_plain(message))
+    body = pack(_to_fields(message))
     return len(body).to_bytes(PREFIX_BYTES, "little") + body
 
 
 def peers_messages(configs: Sequence[PeerConfig]) -> list[Message]:
     """Return the messages that carry a list of peers."""
     parts = [tuple(configs[at : at + PEERS_PER_MESSAGE]) for at in range(0, len(configs), PEERS_PER_MESSAGE)] or [()]
-    return [Peers(part, is_all=number == len(parts) - 1) for number, part in enumerate(parts)]
+    return [PeerList(part, is_last=number == len(parts) - 1) for number, part in enumerate(parts)]
 
 
-def macs_messages(macs: Mapping[bytes, str], *, is_fresh: bool) -> list[Message]:
+def macs_messages(macs: Mapping[bytes, str], *, replaces_all: bool) -> list[Message]:
     """Return the messages that update the MAC-to-peer table."""
     items = sorted(macs.items())
     parts = [tuple(items[at : at + MACS_PER_MESSAGE]) for at in range(0, len(items), MACS_PER_MESSAGE)]
-    if not parts and is_fresh:
+    if not parts and replaces_all:
         parts = [()]
-    return [Macs(part, is_fresh=is_fresh and number == 0) for number, part in enumerate(parts)]
+    return [MacUpdate(part, replaces_all=replaces_all and number == 0) for number, part in enumerate(parts)]
 
 
 def decode(body: bytes) -> Message:
@@ -146,10 +149,10 @@ def decode(body: bytes) -> Message:
             )
         case "peers":
             rows = expect_list(values.get("peers"), "peers", most=PEERS_PER_MESSAGE)
-            return Peers(tuple(map(_peer, rows)), is_all=values.get("all") is True)
+            return PeerList(tuple(map(_peer, rows)), is_last=values.get("all") is True)
         case "macs":
             rows = expect_list(values.get("macs"), "MACs", most=MACS_PER_MESSAGE)
-            return Macs(tuple(map(_mac, rows)), is_fresh=values.get("fresh") is True)
+            return MacUpdate(tuple(map(_mac, rows)), replaces_all=values.get("fresh") is True)
         case "quit":
             return Quit()
         case "hello":
@@ -166,11 +169,11 @@ def decode(body: bytes) -> Message:
             raise RemoteError(f"unknown message between router and sleeve: {other!r}")
 
 
-def _plain(message: Message) -> dict[str, Plain]:
+def _to_fields(message: Message) -> dict[str, Plain]:
     match message:
         case Keys(static, psks):
             return {"t": "keys", "static": static, "psks": list(psks)}
-        case Peers(peers, is_all):
+        case PeerList(peers, is_all):
             return {
                 "t": "peers",
                 "all": is_all,
@@ -187,7 +190,7 @@ def _plain(message: Message) -> dict[str, Plain]:
                     for peer in peers
                 ],
             }
-        case Macs(macs, is_fresh):
+        case MacUpdate(macs, is_fresh):
             return {"t": "macs", "fresh": is_fresh, "macs": [[mac, name] for mac, name in macs]}
         case Quit():
             return {"t": "quit"}
@@ -241,7 +244,8 @@ def _mac(row: object) -> tuple[bytes, str]:
 
 def _status(row: object) -> PeerStatus:
     values = expect_map(row, "a path")
-    place, rtt = values.get("at"), expect_int(values.get("rtt"), "a round trip", low=-1)
+    place = values.get("at")
+    rtt = expect_int(values.get("rtt"), "a round trip", low=-1)
     return PeerStatus(
         expect_str(values.get("name"), "a name"),
         values.get("up") is True,
@@ -258,10 +262,10 @@ def _status(row: object) -> PeerStatus:
     )
 
 
-def _path_quality_row(measured: PathQuality | None) -> Plain:
-    if measured is None:
+def _path_quality_row(quality: PathQuality | None) -> Plain:
+    if quality is None:
         return None
-    return [round(measured.loss * _MICRO), -1 if measured.rtt_s is None else round(measured.rtt_s * _MICRO)]
+    return [round(quality.loss * _MICRO), -1 if quality.rtt_s is None else round(quality.rtt_s * _MICRO)]
 
 
 def _read_path_quality(row: object) -> PathQuality | None:

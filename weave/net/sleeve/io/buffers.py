@@ -13,10 +13,12 @@ from array import array
 from struct import Struct
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.protocol.wire import HEADER_BYTES, RELAY_BYTES, Kind
+from weave.net.sleeve.protocol.wire import HEADER_BYTES, RELAY_BYTES, DatagramType
 from weave.system.datagrams import IOVEC_BYTES, MSG_DONTWAIT, Msghdr, libc
 
-UDP_SEGMENT, UDP_GRO, SOL_UDP = 103, 104, 17
+UDP_SEGMENT = 103
+UDP_GRO = 104
+SOL_UDP = 17
 CONTROL_BYTES = 24
 _SEGMENT = Struct("=QiiH6x")
 
@@ -29,18 +31,18 @@ PAIR_WORDS = 4
 PAIR_BYTES = 8 * PAIR_WORDS
 
 
-class Name:
+class SocketAddress:
     """A socket address in memory that the kernel can read."""
 
-    __slots__ = ("at", "length", "raw")
+    __slots__ = ("length", "pointer", "raw")
 
     def __init__(self, raw: bytes) -> None:
         self.raw = ctypes.create_string_buffer(raw, len(raw))
-        self.at = ctypes.addressof(self.raw)
+        self.pointer = ctypes.addressof(self.raw)
         self.length = len(raw)
 
 
-class Burst:
+class GsoSender:
     """Sends the fragments of an encrypted frame batch, with as few system calls as possible."""
 
     __slots__ = ("_address", "_control", "_message", "_vectors")
@@ -53,61 +55,69 @@ class Burst:
         self._message.control = ctypes.addressof((ctypes.c_char * CONTROL_BYTES).from_buffer(self._control))
         self._address = ctypes.addressof(self._message)
 
-    def send(self, descriptor: int, name: Name, iovec_at: int, count: int, size: int, length: int) -> int:
+    def send(
+        self, descriptor: int, socket_address: SocketAddress, iovec_pointer: int, count: int, size: int, length: int
+    ) -> int:
         """Send `length` bytes as fragments of `size` bytes; the last may be shorter. Return 0 or an error number."""
         message = self._message
-        message.name, message.namelen = name.at, name.length
+        message.name = socket_address.pointer
+        message.namelen = socket_address.length
         _SEGMENT.pack_into(self._control, 0, 18, SOL_UDP, UDP_SEGMENT, size)
         if count <= limits.MAX_SEGMENTS and length <= limits.MAX_DATAGRAM:
-            return self._send(descriptor, iovec_at, count)
-        most = min(limits.MAX_SEGMENTS, limits.MAX_DATAGRAM // size)
-        for first in range(0, count, most):
-            at = iovec_at + first * self._vectors * IOVEC_BYTES
-            if error := self._send(descriptor, at, min(most, count - first)):
+            return self._send(descriptor, iovec_pointer, count)
+        max_payload = min(limits.MAX_SEGMENTS, limits.MAX_DATAGRAM // size)
+        for first in range(0, count, max_payload):
+            pointer = iovec_pointer + first * self._vectors * IOVEC_BYTES
+            if error := self._send(descriptor, pointer, min(max_payload, count - first)):
                 return error
         return 0
 
-    def _send(self, descriptor: int, iovec_at: int, count: int) -> int:
+    def _send(self, descriptor: int, iovec_pointer: int, count: int) -> int:
         message = self._message
-        message.iov, message.iovlen = iovec_at, self._vectors * count
+        message.iov = iovec_pointer
+        message.iovlen = self._vectors * count
         message.controllen = CONTROL_BYTES if count > 1 else 0
         return ctypes.get_errno() if _sendmsg(descriptor, self._address, MSG_DONTWAIT) < 0 else 0
 
 
-class Area:
+class FragmentBuffer:
     """The send buffer for the fragments of one frame batch, with the iovec that describes them."""
 
     __slots__ = (
-        "_burst",
-        "_keep",
+        "_allocations",
+        "_gso_sender",
         "_laid_out",
         "_payload_bytes",
         "headers",
-        "headers_at",
+        "headers_pointer",
         "iovec",
-        "iovec_at",
+        "iovec_pointer",
         "payload",
-        "payload_at",
+        "payload_pointer",
         "room",
         "size",
     )
 
     def __init__(self, size: int, payload_bytes: int) -> None:
-        headers, payload = bytearray(limits.MAX_FRAGMENTS * HEADER_BYTES), bytearray(payload_bytes)
-        self.headers, self.payload = memoryview(headers), memoryview(payload)
+        headers = bytearray(limits.MAX_FRAGMENTS * HEADER_BYTES)
+        payload = bytearray(payload_bytes)
+        self.headers = memoryview(headers)
+        self.payload = memoryview(payload)
         iovec = (ctypes.c_uint64 * (PAIR_WORDS * limits.MAX_FRAGMENTS))()
-        self._keep = [(ctypes.c_char * len(area)).from_buffer(area) for area in (headers, payload)]
-        self.headers_at, self.payload_at = map(ctypes.addressof, self._keep)
+        self._allocations = [(ctypes.c_char * len(area)).from_buffer(area) for area in (headers, payload)]
+        self.headers_pointer, self.payload_pointer = map(ctypes.addressof, self._allocations)
         self._payload_bytes = payload_bytes
-        self._burst = Burst(PAIR_BYTES // IOVEC_BYTES)
+        self._gso_sender = GsoSender(PAIR_BYTES // IOVEC_BYTES)
         self.iovec = memoryview(iovec).cast("B").cast("Q")
         """The iovec as 64-bit words; valid for the number of fragments that `lay_out_for` was called with."""
-        self.iovec_at = ctypes.addressof(iovec)
+        self.iovec_pointer = ctypes.addressof(iovec)
         self.lay_out(size)
 
     def lay_out(self, size: int) -> None:
         """Set the datagram size, and invalidate the iovec."""
-        self.size, self.room, self._laid_out = size, size - HEADER_BYTES, 0
+        self.size = size
+        self.room = size - HEADER_BYTES
+        self._laid_out = 0
 
     def lay_out_for(self, count: int) -> None:
         """Build the iovec entries for the first `count` fragments, if they do not exist yet."""
@@ -115,39 +125,48 @@ class Area:
             return
         words: list[int] = []
         for index in range(self._laid_out, count):
-            at = min(index * self.room, self._payload_bytes)
+            pointer = min(index * self.room, self._payload_bytes)
             words += (
-                self.headers_at + index * HEADER_BYTES,
+                self.headers_pointer + index * HEADER_BYTES,
                 HEADER_BYTES,
-                self.payload_at + at,
-                min(self.room, self._payload_bytes - at),
+                self.payload_pointer + pointer,
+                min(self.room, self._payload_bytes - pointer),
             )
         first = self._laid_out * PAIR_WORDS
         self.iovec[first : first + len(words)] = array("Q", words)
         self._laid_out = count
 
-    def send_places(self, descriptor: int, name: Name, first: int, count: int, last: int) -> int:
+    def send_fragments(
+        self, descriptor: int, socket_address: SocketAddress, first: int, count: int, last_bytes: int
+    ) -> int:
         """Send `count` fragments, starting at index `first`; return 0 or an errno."""
-        end, before = first + count, (count - 1) * self.size
+        end = first + count
+        before = (count - 1) * self.size
         word = end * PAIR_WORDS - 1
-        self.iovec[word] = last
+        self.iovec[word] = last_bytes
         try:
-            return self._burst.send(
-                descriptor, name, self.iovec_at + first * PAIR_BYTES, count, self.size, before + HEADER_BYTES + last
+            return self._gso_sender.send(
+                descriptor,
+                socket_address,
+                self.iovec_pointer + first * PAIR_BYTES,
+                count,
+                self.size,
+                before + HEADER_BYTES + last_bytes,
             )
         finally:
             self.iovec[word] = min(self.room, self._payload_bytes - (end - 1) * self.room)
 
 
-class Slot(Area):
+class SendSlot(FragmentBuffer):
     """The buffer for one frame batch to send."""
 
-    __slots__ = ("_counters", "_filled", "_firsts", "_receivers", "key", "length", "total")
+    __slots__ = ("_counters", "_filled", "_first_words", "_receivers", "key", "length", "total")
 
     def __init__(self, size: int) -> None:
-        super().__init__(size, limits.MAX_UNIT)
+        super().__init__(size, limits.MAX_BATCH)
         words = self.headers.cast("I")
-        self._firsts, self._receivers = words[0::4], words[1::4]
+        self._first_words = words[0::4]
+        self._receivers = words[1::4]
         self._counters = self.headers.cast("Q")[1::2]
         self._filled = 0, 0
         """The fragment count and the receiver index currently written in the headers."""
@@ -161,69 +180,78 @@ class Slot(Area):
         self.lay_out_for(total)
         if self._filled != (total, receiver):
             self._filled = total, receiver
-            self._firsts[:total] = _firsts(total)
+            self._first_words[:total] = _first_words(total)
             self._receivers[:total] = array("I", (receiver,)) * total
         self._counters[:total] = array("Q", (counter,)) * total
-        self.length, self.total = length, total
+        self.length = length
+        self.total = total
 
-    def send(self, descriptor: int, name: Name) -> int:
+    def send(self, descriptor: int, socket_address: SocketAddress) -> int:
         """Send the frame batch as fragments; return 0 or an error number."""
-        return self.send_places(descriptor, name, 0, self.total, self.length - (self.total - 1) * self.room)
+        return self.send_fragments(
+            descriptor, socket_address, 0, self.total, self.length - (self.total - 1) * self.room
+        )
 
     def fragment(self, index: int) -> bytes:
         """Return one fragment as a datagram."""
-        at = index * self.room
+        pointer = index * self.room
         return bytes(self.headers[index * HEADER_BYTES : (index + 1) * HEADER_BYTES]) + bytes(
-            self.payload[at : min(at + self.room, self.length)]
+            self.payload[pointer : min(pointer + self.room, self.length)]
         )
 
 
 _FIRSTS: dict[int, "array[int]"] = {}
 
 
-def _firsts(total: int) -> "array[int]":
+def _first_words(total: int) -> "array[int]":
     """Return the first 32-bit header word of each fragment, which holds its type, count and index."""
-    found = _FIRSTS.get(total)
-    if found is None:
-        found = _FIRSTS[total] = array("I", [Kind.DATA | total << 8 | index << 16 for index in range(total)])
-    return found
+    words = _FIRSTS.get(total)
+    if words is None:
+        words = _FIRSTS[total] = array("I", [DatagramType.DATA | total << 8 | index << 16 for index in range(total)])
+    return words
 
 
 _RELAY_WORDS = 6
 """The number of 64-bit iovec words per fragment: a pointer and a length each for relay header, header and payload."""
 
 
-class RelaySend:
+class RelaySender:
     """Sends an encrypted frame batch through a relay, with a relay header in front of each fragment.
 
-        iovec    r h0 c0 r h1 c1 ...     r is shared and stored here; headers and payload are in the batch's `Slot`
+        iovec    r h0 c0 r h1 c1 ...     r is shared and stored here; headers and payload are in the batch's `SendSlot`
 
     `r` is the relay header; `h0` and `c0` are the header and the ciphertext of fragment 0. All send buffers (slots)
     share this one iovec, which saves memory. Filling it takes 2 microseconds per batch.
     """
 
     def __init__(self) -> None:
-        self._head = bytearray(RELAY_BYTES)
+        self._relay_header = bytearray(RELAY_BYTES)
         iovec = (ctypes.c_uint64 * (_RELAY_WORDS * limits.MAX_FRAGMENTS))()
         self._iovec = memoryview(iovec).cast("B").cast("Q")
-        self._iovec_at = ctypes.addressof(iovec)
-        head_at = ctypes.addressof((ctypes.c_char * RELAY_BYTES).from_buffer(self._head))
-        self._iovec[:] = array("Q", (head_at, RELAY_BYTES, 0, HEADER_BYTES, 0, 0)) * limits.MAX_FRAGMENTS
-        self._burst = Burst(_RELAY_WORDS * 8 // IOVEC_BYTES)
+        self._iovec_pointer = ctypes.addressof(iovec)
+        head_pointer = ctypes.addressof((ctypes.c_char * RELAY_BYTES).from_buffer(self._relay_header))
+        self._iovec[:] = array("Q", (head_pointer, RELAY_BYTES, 0, HEADER_BYTES, 0, 0)) * limits.MAX_FRAGMENTS
+        self._gso_sender = GsoSender(_RELAY_WORDS * 8 // IOVEC_BYTES)
 
-    def send(self, slot: Slot, head: bytes, descriptor: int, name: Name) -> int:
-        """Send the frame batch that `slot` stores, and prefix each fragment with `head`. Return 0 or an errno."""
-        total, words, source = slot.total, self._iovec, slot.iovec
-        end, source_end = total * _RELAY_WORDS, total * PAIR_WORDS
-        self._head[:] = head
+    def send(self, slot: SendSlot, relay_header: bytes, descriptor: int, socket_address: SocketAddress) -> int:
+        """Send the frame batch that `slot` stores, and prefix each fragment with `relay_header`.
+
+        Return 0 or an errno.
+        """
+        total = slot.total
+        words = self._iovec
+        source = slot.iovec
+        end = total * _RELAY_WORDS
+        source_end = total * PAIR_WORDS
+        self._relay_header[:] = relay_header
         words[2:end:_RELAY_WORDS] = source[0:source_end:PAIR_WORDS]
         words[4:end:_RELAY_WORDS] = source[2:source_end:PAIR_WORDS]
         words[5:end:_RELAY_WORDS] = source[3:source_end:PAIR_WORDS]
         words[end - 1] = slot.length - (total - 1) * slot.room
-        return self._burst.send(
+        return self._gso_sender.send(
             descriptor,
-            name,
-            self._iovec_at,
+            socket_address,
+            self._iovec_pointer,
             total,
             RELAY_BYTES + slot.size,
             slot.length + total * (RELAY_BYTES + HEADER_BYTES),

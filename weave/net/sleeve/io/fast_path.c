@@ -1,13 +1,13 @@
 /*
- * The sleeve's fast path: forwards units to and from directly reachable peers without entering Python.
+ * The sleeve's fast path: forwards batches to and from directly reachable peers without entering Python.
  *
- *   TAP device -> send_frames() -> UDP      frames to a MAC that is mapped to a lane
- *   UDP -> receive() -> TAP device          the next unit of a lane's session, with nothing missing
+ *   TAP device -> send_frames() -> UDP      frames to a MAC that is mapped to a peer slot
+ *   UDP -> receive() -> TAP device          the next batch of a slot's session, with nothing missing
  *   UDP -> relay() -> UDP                   fragments between two other peers, on a route that Python has approved
  *
- * A lane is one session and the address of its peer. Everything else is passed to the slow path: the functions return
+ * A peer slot is one session and the address of its peer. Everything else is passed to the slow path: the functions return
  * what it is (enum left), and fast_path.py handles it with the code that also runs where this library is not built.
- * protocol/wire.py defines the format. Both sides count the units of a session in the same memory (struct counters),
+ * protocol/wire.py defines the format. Both sides count the batches of a session in the same memory (struct counters),
  * so no counter is used twice.
  */
 #define _GNU_SOURCE
@@ -26,16 +26,17 @@
 
 #include "aes_gcm.h"
 
-/* The format of units, see protocol/wire.py. */
+/* The format of batches, see protocol/wire.py. */
 enum { DATA = 1, RECORD = 4, VIRTIO = 10, MAC = 6, RELAY = 20, HOPS_AT = 1 };
 /* A test compares these with limits.py. */
-enum { MAX_UNIT = 66000, MAX_FRAGMENTS = 160, MAX_SEGMENTS = 63, MAX_DATAGRAM = 65507, AGGREGATE = 16000, BURST = 16,
+enum { MAX_BATCH = 66000, MAX_FRAGMENTS = 160, MAX_SEGMENTS = 63, MAX_DATAGRAM = 65507, AGGREGATE = 16000, BURST = 16,
        RESEND_SMALL = 2048, RESEND_RING = 128 };
-enum { LANES = 64, MACS = 1024, INLETS = 2, MAX_FRAME = 65600, NAME = 28, EVENTS = 8, UDP_GSO = 103, UDP_JOINED = 104 };
-/* The largest unit with its headers; the smallest full datagram, with which a unit still has less than MAX_FRAGMENTS; and
- * how many datagrams are received before the other direction is served, about one burst of large units. */
-enum { MAX_SEALED = MAX_UNIT + MAX_FRAGMENTS * HEADER, LEAST_SIZE = 512, BURST_DATAGRAMS = 512 };
-/* The held fragments of a unit, and one read after them. */
+enum { PEER_SLOTS = 64, MACS = 1024, INLETS = 2, MAX_FRAME = 65600, NAME = 28, EVENTS = 8,
+       UDP_GSO = 103, UDP_JOINED = 104 };
+/* The largest batch with its headers; the smallest full datagram, with which a batch still has less than MAX_FRAGMENTS; and
+ * how many datagrams are received before the other direction is served, about one burst of large batches. */
+enum { MAX_SEALED = MAX_BATCH + MAX_FRAGMENTS * HEADER, LEAST_SIZE = 512, BURST_DATAGRAMS = 512 };
+/* The held fragments of a batch, and one read after them. */
 enum { MAX_RECEIVED = MAX_SEALED + UINT16_MAX };
 /* The size of the route cache, and how many fragments in a row may arrive without GRO before Python relays them. */
 enum { ROUTES = 32, UNCOALESCED = 8 };
@@ -44,14 +45,14 @@ enum { STREAK = 16, PAUSE_NS = 50000 };
 static const double NACK_TAIL_S = 0.006, FAST_S = 0.0003, REPORT_S = 0.25, LONGEST_SLEEP_S = 30;
 
 /* The kind of work that is passed to the slow path in Python. */
-enum left { NOTHING, OTHER, FRAME, TAP_ERROR, UNIT, DATAGRAMS, FRAMES };
+enum left { NOTHING, OTHER, FRAME, TAP_ERROR, BATCH, DATAGRAMS, FRAMES };
 
 struct counters {
-	uint64_t sent;    /* the counter of the next unit */
+	uint64_t sent;    /* the counter of the next batch */
 	int64_t highest;  /* the highest that was authenticated; -1 before the first */
 };
 
-/* A lane's statistics since the last collect(); times are 0 without activity. */
+/* A slot's statistics since the last collect(); times are 0 without activity. */
 struct activity {
 	uint64_t sent, received;
 	double frames_at, received_at, unanswered_since;
@@ -59,10 +60,10 @@ struct activity {
 	int32_t undelivered_error, unsent_error;
 };
 
-struct lane {
+struct peer_slot {
 	uint32_t serial;  /* changes with every session, so that entries of `macs` expire */
 	uint32_t remote, size;
-	bool is_held;     /* units wait for a missing one, so newer ones must queue behind them */
+	bool is_held;     /* batches wait for a missing one, so newer ones must queue behind them */
 	int descriptor;
 	socklen_t name_length;
 	uint8_t name[NAME];
@@ -73,7 +74,7 @@ struct lane {
 
 struct known_mac {
 	uint8_t mac[MAC];
-	uint16_t lane;
+	uint16_t slot;
 	uint32_t serial;
 };
 
@@ -84,7 +85,7 @@ struct route {
 	int descriptor;
 };
 
-/* A sent unit that is kept for retransmission. */
+/* A sent batch that is kept for retransmission. */
 struct small { uint32_t length; uint8_t datagram[]; };
 struct large {
 	uint32_t length, size;
@@ -95,18 +96,18 @@ struct large {
 struct inlet {
 	int descriptor;
 	uint32_t size;            /* the length of a full datagram */
-	uint32_t fragments;       /* how many of them a unit has at most */
-	uint32_t held;            /* fragments of an incomplete unit, all of them full, at the start of `datagrams` */
+	uint32_t fragments;       /* how many of them a batch has at most */
+	uint32_t held;            /* fragments of an incomplete batch, all of them full, at the start of `datagrams` */
 	double held_until;
 	uint32_t length, part;    /* the last read, after the held fragments: total and per-datagram length */
-	uint32_t opened;          /* bytes of joined units before it that were opened; then nothing is held */
-	uint32_t uncoalesced;     /* relayed fragments since the last GRO batch, without the last one of each unit */
+	uint32_t opened;          /* bytes of joined batches before it that were opened; then nothing is held */
+	uint32_t uncoalesced;     /* relayed fragments since the last GRO batch, without the last one of each batch */
 	uint8_t name[NAME];
 	uint8_t *datagrams;       /* MAX_RECEIVED bytes */
 };
 
 struct leftover {
-	uint8_t *header;     /* UNIT: the header that is authenticated with it */
+	uint8_t *header;     /* BATCH: the header that is authenticated with it */
 	uint8_t *data;
 	uint32_t length;
 	uint32_t size;       /* DATAGRAMS: the length of each but the last */
@@ -116,17 +117,17 @@ struct leftover {
 
 struct path {
 	struct leftover left;  /* this and the next are first, because Python reads them */
-	uint64_t active;       /* a bit for each lane with activity */
+	uint64_t active;       /* a bit for each slot with activity */
 	int tap, poll, inlet_count;
 	uint32_t most, serial, next_small, next_large, small_bytes;
 	bool merges;           /* whether the kernel accepts large UDP frames */
 	bool is_quiet, sends_first;
-	uint32_t sent, received;  /* units since the last round */
+	uint32_t sent, received;  /* batches since the last round */
 	int streak;               /* rounds in a row that only sent, or as a negative number, only received */
 	double turned_at;
 	double active_since;
-	uint32_t numbers[LANES];
-	struct lane lanes[LANES];
+	uint32_t numbers[PEER_SLOTS];
+	struct peer_slot slots[PEER_SLOTS];
 	struct known_mac macs[MACS];
 	uint32_t route_count;
 	struct route routes[ROUTES];
@@ -140,7 +141,7 @@ struct path {
 
 /* -- sealing -------------------------------------------------------------------------------------------------- */
 
-/* The nonce of a unit: purpose 0 and its counter, big-endian. */
+/* The nonce of a batch: purpose 0 and its counter, big-endian. */
 static void write_nonce(uint8_t nonce[NONCE], uint64_t counter)
 {
 	uint64_t number = htobe64(counter);
@@ -149,27 +150,28 @@ static void write_nonce(uint8_t nonce[NONCE], uint64_t counter)
 }
 
 /* Seal the start of `plain` into datagrams of `size` bytes whose headers are written. */
-static bool seal(struct path *path, struct lane *lane, uint64_t counter, uint32_t length, uint8_t *datagrams, uint32_t size)
+static bool seal(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length, uint8_t *datagrams,
+		 uint32_t size)
 {
 	uint8_t nonce[NONCE];
 	write_nonce(nonce, counter);
-	return aes_gcm_seal(lane->sealer, nonce, path->plain, length, datagrams, size);
+	return aes_gcm_seal(slot->sealer, nonce, path->plain, length, datagrams, size);
 }
 
-/* -- lanes ---------------------------------------------------------------------------------------------------- */
+/* -- slots ---------------------------------------------------------------------------------------------------- */
 
-static uint64_t bit(uint32_t lane)
+static uint64_t bit(uint32_t slot)
 {
-	return (uint64_t)1 << lane;
+	return (uint64_t)1 << slot;
 }
 
-static struct activity *note(struct path *path, struct lane *lane, double now)
+static struct activity *note(struct path *path, struct peer_slot *slot, double now)
 {
 	if (!path->active)
 		path->active_since = now;
-	path->active |= bit((uint32_t)(lane - path->lanes));
-	lane->activity.frames_at = now;
-	return &lane->activity;
+	path->active |= bit((uint32_t)(slot - path->slots));
+	slot->activity.frames_at = now;
+	return &slot->activity;
 }
 
 static struct known_mac *place_of(struct path *path, const uint8_t *mac)
@@ -178,18 +180,18 @@ static struct known_mac *place_of(struct path *path, const uint8_t *mac)
 	return &path->macs[(low * 2654435761u >> 16) % MACS];
 }
 
-static struct lane *lane_to(struct path *path, const uint8_t *mac)
+static struct peer_slot *slot_to(struct path *path, const uint8_t *mac)
 {
 	struct known_mac *known = place_of(path, mac);
-	struct lane *lane = &path->lanes[known->lane];
-	return known->serial && known->serial == lane->serial && !memcmp(known->mac, mac, MAC) ? lane : NULL;
+	struct peer_slot *slot = &path->slots[known->slot];
+	return known->serial && known->serial == slot->serial && !memcmp(known->mac, mac, MAC) ? slot : NULL;
 }
 
-static struct lane *lane_from(struct path *path, uint32_t number)
+static struct peer_slot *slot_from(struct path *path, uint32_t number)
 {
-	for (uint32_t at = 0; at < LANES; at++)
+	for (uint32_t at = 0; at < PEER_SLOTS; at++)
 		if (path->numbers[at] == number)
-			return number ? &path->lanes[at] : NULL;
+			return number ? &path->slots[at] : NULL;
 	return NULL;
 }
 
@@ -204,15 +206,15 @@ static void write_header(uint8_t *header, uint32_t total, uint32_t index, uint32
 	memcpy(header + 8, &order, 8);
 }
 
-static bool send_small(struct path *path, struct lane *lane, uint64_t counter, uint32_t length)
+static bool send_small(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length)
 {
 	struct small *kept = (struct small *)(path->smalls + (size_t)path->next_small * path->small_bytes);
 	path->next_small = (path->next_small + 1) % RESEND_SMALL;
-	write_header(kept->datagram, 1, 0, lane->remote, counter);
+	write_header(kept->datagram, 1, 0, slot->remote, counter);
 	kept->length = HEADER + length + TAG;
-	return seal(path, lane, counter, length, kept->datagram, lane->size) &&
-	       sendto(lane->descriptor, kept->datagram, kept->length, MSG_DONTWAIT, (struct sockaddr *)lane->name,
-	              lane->name_length) >= 0;
+	return seal(path, slot, counter, length, kept->datagram, slot->size) &&
+	       sendto(slot->descriptor, kept->datagram, kept->length, MSG_DONTWAIT, (struct sockaddr *)slot->name,
+	              slot->name_length) >= 0;
 }
 
 /* Send datagrams of `size` bytes, the last of which may be shorter, in as few calls as the kernel allows. */
@@ -237,77 +239,77 @@ static bool send_burst(int descriptor, uint8_t *name, socklen_t name_length, uin
 	return true;
 }
 
-static bool send_large(struct path *path, struct lane *lane, uint64_t counter, uint32_t length, uint32_t total)
+static bool send_large(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length, uint32_t total)
 {
 	struct large *kept = &path->larges[path->next_large];
 	path->next_large = (path->next_large + 1) % RESEND_RING;
 	kept->length = length + TAG + total * HEADER;
-	kept->size = lane->size;
+	kept->size = slot->size;
 	for (uint32_t index = 0; index < total; index++)
-		write_header(kept->datagrams + index * kept->size, total, index, lane->remote, counter);
-	return seal(path, lane, counter, length, kept->datagrams, kept->size) &&
-	       send_burst(lane->descriptor, lane->name, lane->name_length, kept->datagrams, kept->length, kept->size);
+		write_header(kept->datagrams + index * kept->size, total, index, slot->remote, counter);
+	return seal(path, slot, counter, length, kept->datagrams, kept->size) &&
+	       send_burst(slot->descriptor, slot->name, slot->name_length, kept->datagrams, kept->length, kept->size);
 }
 
 /* Seal and send the first `length` bytes of `plain`. */
-static void send_unit(struct path *path, struct lane *lane, uint32_t length, double now)
+static void send_batch(struct path *path, struct peer_slot *slot, uint32_t length, double now)
 {
-	uint32_t room = lane->size - HEADER, total = (length + TAG + room - 1) / room;
-	uint64_t counter = lane->counters->sent++;
-	struct activity *activity = note(path, lane, now);
+	uint32_t room = slot->size - HEADER, total = (length + TAG + room - 1) / room;
+	uint64_t counter = slot->counters->sent++;
+	struct activity *activity = note(path, slot, now);
 	activity->sent += length;
 	path->sent++;
 	if (activity->unanswered_since == 0)
 		activity->unanswered_since = now;
 	errno = 0;
-	if (total == 1 ? send_small(path, lane, counter, length) : send_large(path, lane, counter, length, total))
+	if (total == 1 ? send_small(path, slot, counter, length) : send_large(path, slot, counter, length, total))
 		return;
 	activity->unsent++;
 	activity->unsent_error = errno;
 }
 
-/* Send the frames that are waiting, up to a burst. A unit contains frames for one peer that were waiting together. */
+/* Send the frames that are waiting, up to a burst. A batch contains frames for one peer that were waiting together. */
 static enum left send_frames(struct path *path, double now)
 {
 	uint8_t *plain = path->plain;
-	struct lane *target = NULL;
+	struct peer_slot *target = NULL;
 	uint32_t filled = 0, frames = 0, enough = path->is_quiet ? 0 : AGGREGATE;
 	enum left left = NOTHING;
-	for (int units = 0; units < BURST;) {
+	for (int batches = 0; batches < BURST;) {
 		ssize_t got = read(path->tap, plain + filled + RECORD, MAX_FRAME);
 		if (got < 0) {
 			left = errno == EAGAIN || errno == EINTR ? NOTHING : TAP_ERROR;
 			break;
 		}
 		frames++;
-		struct lane *lane = got < VIRTIO + MAC ? NULL : lane_to(path, plain + filled + RECORD + VIRTIO);
+		struct peer_slot *slot = got < VIRTIO + MAC ? NULL : slot_to(path, plain + filled + RECORD + VIRTIO);
 		uint32_t end = filled + RECORD + (uint32_t)got, record = htole32((uint32_t)got);
 		memcpy(plain + filled, &record, RECORD);
-		if (filled && (lane != target || end > MAX_UNIT - TAG)) {
-			send_unit(path, target, filled, now);
-			units++;
+		if (filled && (slot != target || end > MAX_BATCH - TAG)) {
+			send_batch(path, target, filled, now);
+			batches++;
 			end -= filled;
 			memmove(plain, plain + filled, end);
 			filled = 0;
 		}
-		if (!lane) {
+		if (!slot) {
 			path->left.data = plain + RECORD;
 			path->left.length = (uint32_t)got;
 			left = FRAME;
 			break;
 		}
-		target = lane;
+		target = slot;
 		filled = end;
 		if (filled < enough)
 			continue;
-		send_unit(path, target, filled, now);
-		units++;
+		send_batch(path, target, filled, now);
+		batches++;
 		filled = 0;
 		enough = AGGREGATE;
 	}
 	path->is_quiet = frames < 2;
 	if (filled)
-		send_unit(path, target, filled, now);
+		send_batch(path, target, filled, now);
 	return left;
 }
 
@@ -397,7 +399,7 @@ static void write_merged_headers(uint8_t *record, uint32_t ip_bytes, uint32_t pa
 }
 
 /* Write the frame at the start of `record`, and the equal ones after it as one; return the length of all of them. */
-static uint32_t write_frames(struct path *path, struct lane *lane, uint8_t *record, uint32_t stride, uint32_t left)
+static uint32_t write_frames(struct path *path, struct peer_slot *slot, uint8_t *record, uint32_t stride, uint32_t left)
 {
 	uint32_t ip_bytes = path->merges && stride < left ? udp_frame(record, stride) : 0, count = 1;
 	uint32_t headers = IP_AT + ip_bytes + UDP_BYTES, payload = stride - headers;
@@ -412,24 +414,24 @@ static uint32_t write_frames(struct path *path, struct lane *lane, uint8_t *reco
 	if (count > 1)
 		write_merged_headers(record, ip_bytes, payload, count);
 	if (writev(path->tap, parts, (int)count) < 0) {
-		lane->activity.undelivered += count;
-		lane->activity.undelivered_error = errno;
+		slot->activity.undelivered += count;
+		slot->activity.undelivered_error = errno;
 	}
 	return count * stride;
 }
 
-/* Deliver the frames of a unit that was opened. If a record is incomplete, leave the rest to Python, which counts it. */
-static enum left deliver(struct path *path, struct lane *lane, uint32_t length)
+/* Deliver the frames of a batch that was opened. If a record is incomplete, leave the rest to Python, which counts it. */
+static enum left deliver(struct path *path, struct peer_slot *slot, uint32_t length)
 {
 	for (uint32_t at = 0, record; at < length;) {
 		uint32_t left = length - at;
 		if (left >= RECORD)
 			memcpy(&record, path->opened + at, RECORD);
 		if (left < RECORD || le32toh(record) > left - RECORD) {
-			path->left = (struct leftover){ .data = path->opened + at, .length = left, .descriptor = lane->descriptor };
+			path->left = (struct leftover){ .data = path->opened + at, .length = left, .descriptor = slot->descriptor };
 			return FRAMES;
 		}
-		at += write_frames(path, lane, path->opened + at, RECORD + le32toh(record), left);
+		at += write_frames(path, slot, path->opened + at, RECORD + le32toh(record), left);
 	}
 	return NOTHING;
 }
@@ -443,7 +445,7 @@ static void expect(struct inlet *inlet, uint32_t size)
 	inlet->fragments = MAX_SEALED / size + 1 < MAX_FRAGMENTS ? MAX_SEALED / size + 1 : MAX_FRAGMENTS;
 }
 
-/* Expect the size of the unit that begins with the last read: each peer has its own. */
+/* Expect the size of the batch that begins with the last read: each peer has its own. */
 static void adapt(const struct path *path, struct inlet *inlet)
 {
 	const uint8_t *header = inlet->datagrams;
@@ -499,19 +501,19 @@ static enum left leave_held(struct path *path, struct inlet *inlet)
 	return leave(path, inlet, path->copied, length, inlet->size, DATAGRAMS);
 }
 
-/* Return whether two headers are those of fragments of one unit. */
-static bool are_of_one_unit(const uint8_t *one, const uint8_t *other)
+/* Return whether two headers are those of fragments of one batch. */
+static bool are_of_one_batch(const uint8_t *one, const uint8_t *other)
 {
 	return one[0] == DATA && other[0] == DATA && one[1] == other[1] && !memcmp(one + 4, other + 4, HEADER - 4);
 }
 
-/* Return whether the last read consists of fragments of one unit with the expected lengths. */
+/* Return whether the last read consists of fragments of one batch with the expected lengths. */
 static bool is_fitting(const struct inlet *inlet, uint32_t count)
 {
 	const uint8_t *first = inlet->datagrams + inlet->held * inlet->size, *last = first + (count - 1) * inlet->size;
 	uint32_t rest = inlet->length - (count - 1) * inlet->size;
 	return (inlet->part == inlet->size || (count == 1 && inlet->part == inlet->length)) && rest > HEADER &&
-	       are_of_one_unit(first, last) && last[1] <= inlet->fragments && last[2] < last[1] &&
+	       are_of_one_batch(first, last) && last[1] <= inlet->fragments && last[2] < last[1] &&
 	       (last[2] + 1 == last[1] || rest == inlet->size);
 }
 
@@ -523,8 +525,8 @@ static enum left leave_unfitting(struct path *path, struct inlet *inlet)
 	return leave(path, inlet, inlet->datagrams, length, inlet->part, DATAGRAMS);
 }
 
-/* Leave a unit to Python, without the headers between its parts. */
-static enum left leave_unit(struct path *path, struct inlet *inlet, uint8_t *datagrams, uint32_t length)
+/* Leave a batch to Python, without the headers between its parts. */
+static enum left leave_batch(struct path *path, struct inlet *inlet, uint8_t *datagrams, uint32_t length)
 {
 	uint8_t *out = path->copied;
 	for (uint32_t at = 0; at < length; at += inlet->size) {
@@ -532,13 +534,13 @@ static enum left leave_unit(struct path *path, struct inlet *inlet, uint8_t *dat
 		memcpy(out, datagrams + at + HEADER, some - HEADER);
 		out += some - HEADER;
 	}
-	leave(path, inlet, path->copied, (uint32_t)(out - path->copied), length, UNIT);
+	leave(path, inlet, path->copied, (uint32_t)(out - path->copied), length, BATCH);
 	path->left.header = datagrams;
-	return UNIT;
+	return BATCH;
 }
 
-/* Open the unit that `count` datagrams contain, if it is the next one of a lane; leave it to Python otherwise. */
-static enum left open_unit(struct path *path, struct inlet *inlet, uint8_t *datagrams, uint32_t count, uint32_t length,
+/* Open the batch that `count` datagrams contain, if it is the next one of a slot; leave it to Python otherwise. */
+static enum left open_batch(struct path *path, struct inlet *inlet, uint8_t *datagrams, uint32_t count, uint32_t length,
                            double now)
 {
 	uint32_t receiver, sealed = length - count * HEADER;
@@ -548,41 +550,41 @@ static enum left open_unit(struct path *path, struct inlet *inlet, uint8_t *data
 	memcpy(&counter, datagrams + 8, 8);
 	counter = le64toh(counter);
 	write_nonce(nonce, counter);
-	struct lane *lane = lane_from(path, le32toh(receiver));
-	if (sealed <= TAG || sealed > MAX_UNIT || !lane || lane->is_held || lane->descriptor != inlet->descriptor ||
-	    counter != (uint64_t)(lane->counters->highest + 1) || memcmp(lane->name, inlet->name, lane->name_length) ||
-	    !aes_gcm_open(lane->opener, nonce, datagrams, inlet->size, sealed - TAG, path->opened))
-		return leave_unit(path, inlet, datagrams, length);
-	lane->counters->highest++;
-	struct activity *activity = note(path, lane, now);
+	struct peer_slot *slot = slot_from(path, le32toh(receiver));
+	if (sealed <= TAG || sealed > MAX_BATCH || !slot || slot->is_held || slot->descriptor != inlet->descriptor ||
+	    counter != (uint64_t)(slot->counters->highest + 1) || memcmp(slot->name, inlet->name, slot->name_length) ||
+	    !aes_gcm_open(slot->opener, nonce, datagrams, inlet->size, sealed - TAG, path->opened))
+		return leave_batch(path, inlet, datagrams, length);
+	slot->counters->highest++;
+	struct activity *activity = note(path, slot, now);
 	activity->received += sealed - TAG;
 	path->received++;
 	activity->received_at = now;
 	activity->unanswered_since = 0;
-	return deliver(path, lane, sealed - TAG);
+	return deliver(path, slot, sealed - TAG);
 }
 
-/* Return whether the kernel has coalesced small units, each in a datagram of its own, such as TCP ACKs. */
-static bool has_joined_units(const struct inlet *inlet)
+/* Return whether the kernel has coalesced small batches, each in a datagram of its own, such as TCP ACKs. */
+static bool has_joined_batches(const struct inlet *inlet)
 {
 	const uint8_t *header = inlet->datagrams;
 	return inlet->opened || (!inlet->held && inlet->part < inlet->length && inlet->part > HEADER &&
 	                         inlet->part <= inlet->size && header[0] == DATA && header[1] == 1);
 }
 
-/* Decrypt coalesced units until one needs the slow path. */
-static enum left open_joined_units(struct path *path, struct inlet *inlet, double now)
+/* Decrypt coalesced batches until one needs the slow path. */
+static enum left open_joined_batches(struct path *path, struct inlet *inlet, double now)
 {
 	enum left left = NOTHING;
 	while (inlet->length && !left) {
 		uint8_t *datagram = inlet->datagrams + inlet->opened;
 		uint32_t some = inlet->length < inlet->part ? inlet->length : inlet->part;
-		bool is_unit = some > HEADER && datagram[0] == DATA && datagram[1] == 1 && !datagram[2];
-		if (!is_unit)
+		bool is_batch = some > HEADER && datagram[0] == DATA && datagram[1] == 1 && !datagram[2];
+		if (!is_batch)
 			some = inlet->length;
 		inlet->opened += some;
 		inlet->length -= some;
-		left = is_unit ? open_unit(path, inlet, datagram, 1, some, now)
+		left = is_batch ? open_batch(path, inlet, datagram, 1, some, now)
 		               : leave(path, inlet, datagram, some, inlet->part, DATAGRAMS);
 	}
 	if (!inlet->length)
@@ -620,7 +622,7 @@ static bool relay(struct path *path, struct inlet *inlet)
 	struct route *route = route_of(path, inlet, datagrams);
 	if (!route)
 		return false;
-	/* Without GRO, Python is faster: it receives a unit's fragments with one call, and sends them with one call. */
+	/* Without GRO, Python is faster: it receives a batch's fragments with one call, and sends them with one call. */
 	if (inlet->part < inlet->length)
 		inlet->uncoalesced = 0;
 	else if (datagrams[RELAY + 2] + 1 < datagrams[RELAY + 1] && ++inlet->uncoalesced > UNCOALESCED)
@@ -647,16 +649,16 @@ static enum left receive(struct path *path, struct inlet *inlet, double now)
 		}
 		if (!inlet->held && !inlet->opened)
 			adapt(path, inlet);
-		if (has_joined_units(inlet)) {
+		if (has_joined_batches(inlet)) {
 			datagrams += inlet->length / inlet->part;
-			enum left left = open_joined_units(path, inlet, now);
+			enum left left = open_joined_batches(path, inlet, now);
 			if (left)
 				return left;
 			continue;
 		}
 		uint32_t count = (inlet->length + inlet->size - 1) / inlet->size;
 		bool fits = count && is_fitting(inlet, count);
-		if (inlet->held && (!fits || !are_of_one_unit(inlet->datagrams, inlet->datagrams + inlet->held * inlet->size)))
+		if (inlet->held && (!fits || !are_of_one_batch(inlet->datagrams, inlet->datagrams + inlet->held * inlet->size)))
 			return leave_held(path, inlet);
 		if (!fits)
 			return leave_unfitting(path, inlet);
@@ -671,7 +673,7 @@ static enum left receive(struct path *path, struct inlet *inlet, double now)
 		}
 		if (!first[2] && inlet->held == last[1]) {
 			inlet->held = 0;
-			enum left left = open_unit(path, inlet, inlet->datagrams, last[1], length, now);
+			enum left left = open_batch(path, inlet, inlet->datagrams, last[1], length, now);
 			if (left)
 				return left;
 			continue;
@@ -686,9 +688,9 @@ static enum left receive(struct path *path, struct inlet *inlet, double now)
 
 void destroy(struct path *path)
 {
-	for (uint32_t at = 0; at < LANES; at++) {
-		aes_gcm_destroy(path->lanes[at].sealer);
-		aes_gcm_destroy(path->lanes[at].opener);
+	for (uint32_t at = 0; at < PEER_SLOTS; at++) {
+		aes_gcm_destroy(path->slots[at].sealer);
+		aes_gcm_destroy(path->slots[at].opener);
 	}
 	free(path->smalls);
 	free(path->larges);
@@ -716,18 +718,18 @@ struct path *create(int tap, int poll, uint32_t most, bool merges)
 	path->small_bytes = (uint32_t)(sizeof(struct small) + most + 7) & ~7u;
 	path->smalls = calloc(RESEND_SMALL, path->small_bytes);
 	path->larges = calloc(RESEND_RING, sizeof *path->larges);
-	path->plain = malloc(MAX_UNIT + MAX_FRAME + RECORD);
-	path->opened = malloc(MAX_UNIT);
+	path->plain = malloc(MAX_BATCH + MAX_FRAME + RECORD);
+	path->opened = malloc(MAX_BATCH);
 	path->copied = malloc(MAX_RECEIVED);
 	bool is_complete = path->smalls && path->larges && path->plain && path->opened && path->copied;
 	for (uint32_t at = 0; at < INLETS; at++) {
 		path->inlets[at].datagrams = calloc(1, MAX_RECEIVED);
 		is_complete = is_complete && path->inlets[at].datagrams;
 	}
-	for (uint32_t at = 0; at < LANES; at++) {
-		path->lanes[at].sealer = aes_gcm_create();
-		path->lanes[at].opener = aes_gcm_create();
-		is_complete = is_complete && path->lanes[at].sealer && path->lanes[at].opener;
+	for (uint32_t at = 0; at < PEER_SLOTS; at++) {
+		path->slots[at].sealer = aes_gcm_create();
+		path->slots[at].opener = aes_gcm_create();
+		is_complete = is_complete && path->slots[at].sealer && path->slots[at].opener;
 	}
 	if (is_complete)
 		return path;
@@ -742,52 +744,52 @@ void add_socket(struct path *path, int descriptor)
 	expect(inlet, path->most);
 }
 
-/* Set up a lane to a peer; return false if its datagram size or keys are unusable. */
+/* Set up a slot to a peer; return false if its datagram size or keys are unusable. */
 bool open_lane(struct path *path, uint32_t at, struct counters *counters, uint32_t local, uint32_t remote,
                const uint8_t *seals, const uint8_t *opens, int descriptor, const uint8_t *name, uint32_t name_length,
                uint32_t size)
 {
-	struct lane *lane = &path->lanes[at];
-	if (size < LEAST_SIZE || size > path->most || !aes_gcm_set_key(lane->sealer, seals, true) ||
-	    !aes_gcm_set_key(lane->opener, opens, false))
+	struct peer_slot *slot = &path->slots[at];
+	if (size < LEAST_SIZE || size > path->most || !aes_gcm_set_key(slot->sealer, seals, true) ||
+	    !aes_gcm_set_key(slot->opener, opens, false))
 		return false;
-	lane->serial = ++path->serial;
-	lane->remote = remote;
-	lane->size = size;
-	lane->is_held = false;
-	lane->descriptor = descriptor;
-	lane->name_length = name_length;
-	memcpy(lane->name, name, name_length);
-	lane->counters = counters;
-	memset(&lane->activity, 0, sizeof lane->activity);
+	slot->serial = ++path->serial;
+	slot->remote = remote;
+	slot->size = size;
+	slot->is_held = false;
+	slot->descriptor = descriptor;
+	slot->name_length = name_length;
+	memcpy(slot->name, name, name_length);
+	slot->counters = counters;
+	memset(&slot->activity, 0, sizeof slot->activity);
 	path->numbers[at] = local;
 	return true;
 }
 
-/* End a lane and wipe its keys. */
+/* End a slot and wipe its keys. */
 void close_lane(struct path *path, uint32_t at)
 {
-	aes_gcm_wipe(path->lanes[at].sealer);
-	aes_gcm_wipe(path->lanes[at].opener);
-	path->lanes[at].serial = 0;
+	aes_gcm_wipe(path->slots[at].sealer);
+	aes_gcm_wipe(path->slots[at].opener);
+	path->slots[at].serial = 0;
 	path->numbers[at] = 0;
 	path->active &= ~bit(at);
 }
 
-/* Pass all units of the lanes in this bit set to Python, which queues them behind a missing unit. */
+/* Pass all batches of the slots in this bit set to Python, which queues them behind a missing batch. */
 void hold_lanes(struct path *path, uint64_t set)
 {
-	for (uint32_t at = 0; at < LANES; at++)
-		path->lanes[at].is_held = set & bit(at);
+	for (uint32_t at = 0; at < PEER_SLOTS; at++)
+		path->slots[at].is_held = set & bit(at);
 }
 
-/* Send frames to this MAC on a lane, for as long as the lane exists. */
+/* Send frames to this MAC on a slot, for as long as the slot exists. */
 void lead_to(struct path *path, const uint8_t *mac, uint32_t at)
 {
 	struct known_mac *known = place_of(path, mac);
 	memcpy(known->mac, mac, MAC);
-	known->lane = (uint16_t)at;
-	known->serial = path->lanes[at].serial;
+	known->slot = (uint16_t)at;
+	known->serial = path->slots[at].serial;
 }
 
 void forget_macs(struct path *path)
@@ -814,15 +816,15 @@ void forget_routes(struct path *path)
 	path->route_count = 0;
 }
 
-/* Copy and reset the statistics of a lane. */
+/* Copy and reset the statistics of a slot. */
 void collect(struct path *path, uint32_t at, struct activity *into)
 {
-	*into = path->lanes[at].activity;
-	memset(&path->lanes[at].activity, 0, sizeof *into);
+	*into = path->slots[at].activity;
+	memset(&path->slots[at].activity, 0, sizeof *into);
 	path->active &= ~bit(at);
 }
 
-/* After UNIT: leave the datagrams that the unit arrived in. */
+/* After BATCH: leave the datagrams that the batch arrived in. */
 void split_unit(struct path *path)
 {
 	for (int at = 0; at < path->inlet_count; at++) {
@@ -834,7 +836,7 @@ void split_unit(struct path *path)
 	}
 }
 
-/* Find a sent unit that is still kept. Return its datagrams, and their total and per-datagram length. */
+/* Find a sent batch that is still kept. Return its datagrams, and their total and per-datagram length. */
 const uint8_t *find_unit(struct path *path, uint32_t receiver, uint64_t counter, uint32_t *length, uint32_t *size)
 {
 	uint8_t expected[HEADER];

@@ -1,8 +1,8 @@
 """Call the C fast path (`fast_path.c`), and fall back to Python for packets that need the slow path.
 
-The library forwards frames to and from directly reachable peers. Each such peer has a *lane*: a cache entry with a
+The library forwards frames to and from directly reachable peers. Each such peer has a *peer slot*: a cache entry with a
 session, an address and a datagram size. Unknown MACs, handshakes, probes, losses and frames for relayed peers go to
-`Sender` and `Receiver`. A peer's first eligible frame creates its lane; `_check_lanes` removes stale lanes.
+`Sender` and `Receiver`. A peer's first eligible frame creates its slot; `_check_peer_slots` removes stale slots.
 
 On a relay, the library also forwards fragments between two other peers. `Relaying` routes the first fragment, and the
 library caches that route; `_check_routes` removes stale routes before the library runs again.
@@ -21,13 +21,21 @@ from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.peer import Inbox, Peer
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, RELAY_HEAD, Address, Kind, relay_of
+from weave.net.sleeve.peer import Peer, ReceiveState
+from weave.net.sleeve.protocol.wire import (
+    HEADER,
+    HEADER_BYTES,
+    RELAY_BYTES,
+    RELAY_HEAD,
+    Address,
+    DatagramType,
+    relay_of,
+)
 
 log = logging.getLogger("weave.sleeve")
 
 LIBRARY = Path(__file__).with_name("libfastpath.so")
-LANES = 64
+PEER_SLOTS = 64
 _RELAYED_BYPASS_S = 1.0
 """How long the fast path is bypassed after a relayed fragment that it cannot handle; Python handles those in bursts."""
 _ROUTES_KEPT_S = 10.0
@@ -43,12 +51,12 @@ class _SlowPath(IntEnum):
     OTHER = 1
     FRAME = 2
     TAP_ERROR = 3
-    UNIT = 4
+    BATCH = 4
     DATAGRAMS = 5
     FRAMES = 6
 
 
-class _Leftover(ctypes.Structure):
+class _DeferredEvent(ctypes.Structure):
     """The first fields of the C `struct path`: the event deferred to Python, and the recently active peers."""
 
     _fields_ = [
@@ -79,15 +87,15 @@ class _Activity(ctypes.Structure):
 
 
 @dataclass(frozen=True, slots=True)
-class _Lane:
+class _PeerSlot:
     """The session and address for which a peer's fast-path cache entry was created."""
 
-    at: int
-    inbox: Inbox
+    pointer: int
+    receive_state: ReceiveState
     address: Address
     size: int
     descriptor: int
-    """The socket that the lane uses."""
+    """The socket that the peer slot uses."""
 
 
 class FastPath:
@@ -103,12 +111,12 @@ class FastPath:
         *,
         tap: int,
         poll: int,
-        most: int,
-        merges: bool,
+        max_payload: int,
+        supports_udp_gso: bool,
     ) -> "FastPath | None":
         """Return a new fast path; None if the C library or OpenSSL is missing."""
         library = _load()
-        path = None if library is None else library.create(tap, poll, most, merges)
+        path = None if library is None else library.create(tap, poll, max_payload, supports_udp_gso)
         if library is None or path is None:
             return None
         return cls(library, path, core, sockets, sender, receivers)
@@ -130,15 +138,15 @@ class FastPath:
         self._sockets = sockets
         self._sender = sender
         self._receivers = receivers
-        self._lanes: dict[Peer, _Lane] = {}
-        self._held = 0
-        """A bitmask of the lanes (per-peer cache entries) that wait for a missing frame batch."""
+        self._peer_slots: dict[Peer, _PeerSlot] = {}
+        self._blocked_slots = 0
+        """A bitmask of the peer slots that wait for a missing frame batch."""
         self._routes: dict[tuple[bytes, Address], Address] = {}
         """The next hop of each cached route, by relay header (with the inner datagram type) and source address."""
         self._routes_until = 0.0
-        self._leftover = _Leftover.from_address(path)
+        self._deferred = _DeferredEvent.from_address(path)
         self._activity = _Activity()
-        sender.find_elsewhere = self._find_sent
+        sender.find_in_fast_path = self._find_sent
         for descriptor in receivers:
             library.add_socket(path, descriptor)
 
@@ -147,22 +155,22 @@ class FastPath:
 
         Return True if forwarding stopped for a ready file descriptor that the C code does not handle.
         """
-        self._check_lanes()
+        self._check_peer_slots()
         self._check_routes(time.monotonic())
         left = self._library.forward(self._path, until)
         self._finish(left, time.monotonic())
         return bool(left == _SlowPath.OTHER)
 
-    def turn(self, now: float) -> None:
+    def forward_queued(self, now: float) -> None:
         """Forward the frames that are queued now."""
         left = None
         while left != _SlowPath.NOTHING:
-            self._check_lanes()
+            self._check_peer_slots()
             self._check_routes(now)
             left = self._library.turn(self._path, now)
             self._finish(left, now)
 
-    def forget_macs(self) -> None:
+    def flush_macs(self) -> None:
         """Flush the C fast path's MAC-to-peer cache."""
         self._library.forget_macs(self._path)
 
@@ -172,88 +180,94 @@ class FastPath:
 
     # -- slow path -------------------------------------------------------------------------------------------------
 
-    def _finish(self, left: int, now: float) -> None:
+    def _finish(self, event: int, now: float) -> None:
         """Collect the fast path's traffic counters, then run the slow path for the events that the C code deferred."""
-        active = self._leftover.active
+        active = self._deferred.active
         if active:
-            for peer, lane in self._lanes.items():
-                if active >> lane.at & 1:
-                    self._note_activity(peer, lane, now)
-        match left:
+            for peer, peer_slot in self._peer_slots.items():
+                if active >> peer_slot.pointer & 1:
+                    self._note_activity(peer, peer_slot, now)
+        match event:
             case _SlowPath.FRAME:
                 self._send(self._data(), now)
             case _SlowPath.TAP_ERROR:
-                self._sender.pump(now)
-            case _SlowPath.UNIT:
-                self._open(now)
+                self._sender.process_queued(now)
+            case _SlowPath.BATCH:
+                self._decrypt_deferred(now)
             case _SlowPath.DATAGRAMS:
                 self._split(now)
             case _SlowPath.FRAMES:
-                self._receivers[self._leftover.descriptor].deliver(memoryview(self._data()))
+                self._receivers[self._deferred.descriptor].deliver(memoryview(self._data()))
 
     def _data(self) -> bytes:
-        return ctypes.string_at(self._leftover.data, self._leftover.length)
+        return ctypes.string_at(self._deferred.data, self._deferred.length)
 
     def _sender_name(self) -> bytes:
-        return bytes(self._leftover.name)[: self._sockets.name_bytes(self._leftover.descriptor)]
+        return bytes(self._deferred.name)[: self._sockets.sockaddr_bytes(self._deferred.descriptor)]
 
     def _send(self, frame: bytes, now: float) -> None:
-        self._sender.pump(now, frame)
+        self._sender.process_queued(now, frame)
         peer = self._core.peers.get(self._sender.macs.get(frame[_MAC], ""))
-        lane = None if peer is None else self._lane_for(peer)
-        if lane is not None:
-            self._library.lead_to(self._path, frame[_MAC], lane.at)
+        peer_slot = None if peer is None else self._peer_slot_for(peer)
+        if peer_slot is not None:
+            self._library.lead_to(self._path, frame[_MAC], peer_slot.pointer)
 
-    def _open(self, now: float) -> None:
+    def _decrypt_deferred(self, now: float) -> None:
         """Decrypt a frame batch that the C code deferred; if authentication fails, process each fragment singly."""
-        receiver = self._receivers[self._leftover.descriptor]
-        header = ctypes.string_at(self._leftover.header, HEADER_BYTES)
-        inbox = self._core.inboxes.get(HEADER.unpack(header)[3])
-        if inbox is None:
+        receiver = self._receivers[self._deferred.descriptor]
+        header = ctypes.string_at(self._deferred.header, HEADER_BYTES)
+        receive_state = self._core.receive_states.get(HEADER.unpack(header)[3])
+        if receive_state is None:
             receiver.counters["units of no session"] += 1
-        elif not receiver.open_unit(inbox, header, self._data(), self._sender_name(), now):
+        elif not receiver.decrypt_batch(receive_state, header, self._data(), self._sender_name(), now):
             self._library.split_unit(self._path)
             self._split(now)
-        elif inbox is inbox.peer.current:
-            self._lane_for(inbox.peer)
+        elif receive_state is receive_state.peer.current:
+            self._peer_slot_for(receive_state.peer)
 
     def _split(self, now: float) -> None:
-        receiver = self._receivers[self._leftover.descriptor]
-        data, sender = self._data(), self._sender_name()
-        receiver.split(data, self._leftover.size, sender, now)
+        receiver = self._receivers[self._deferred.descriptor]
+        data = self._data()
+        sender = self._sender_name()
+        receiver.split(data, self._deferred.size, sender, now)
         # Unknown sources and probes do not set `relayed_at`.
         if receiver.relayed_at == now and not self._add_route(data[: RELAY_BYTES + 1], sender, now):
             self.paused_until = now + _RELAYED_BYPASS_S
 
     def _find_sent(self, receiver: int, counter: int) -> list[bytes]:
         """Return the datagrams of a frame batch that the C fast path sent; empty if they are no longer buffered."""
-        length, size = ctypes.c_uint32(), ctypes.c_uint32()
-        found = self._library.find_unit(self._path, receiver, counter, ctypes.byref(length), ctypes.byref(size))
-        data = ctypes.string_at(found, length.value) if found else b""
+        length = ctypes.c_uint32()
+        size = ctypes.c_uint32()
+        count = self._library.find_unit(self._path, receiver, counter, ctypes.byref(length), ctypes.byref(size))
+        data = ctypes.string_at(count, length.value) if count else b""
         return [data[at : at + size.value] for at in range(0, len(data), size.value or 1)]
 
     # -- routes ---------------------------------------------------------------------------------------------------
 
-    def _add_route(self, head: bytes, sender: bytes, now: float) -> bool:
+    def _add_route(self, relay_header: bytes, sender: bytes, now: float) -> bool:
         """Cache the route of a fragment that this host relays; return whether a route was added.
 
-        `head` is the relay header and the inner datagram type. `sender` is the raw source sockaddr.
+        `relay_header` is the relay header and the inner datagram type. `sender` is the raw source sockaddr.
         """
         source = self._sockets.address(sender)
-        if len(head) <= RELAY_BYTES or (head, source) in self._routes:
+        if len(relay_header) <= RELAY_BYTES or (relay_header, source) in self._routes:
             return False
-        if head != RELAY_HEAD.pack(Kind.RELAYED, *RELAY_HEAD.unpack_from(head)[1:]) + bytes((Kind.DATA,)):
+        if relay_header != RELAY_HEAD.pack(DatagramType.RELAYED, *RELAY_HEAD.unpack_from(relay_header)[1:]) + bytes(
+            (DatagramType.DATA,)
+        ):
             return False  # another datagram type, or a reserved byte is set
-        next_hop = self._core.relaying.route(head, source, count=0)
+        next_hop = self._core.relaying.route(relay_header, source, count=0)
         destination = None if next_hop is None else self._sockets.destination(next_hop)
         if next_hop is None or destination is None:
             return False
-        name = destination.name.raw.raw
-        if not self._library.add_route(self._path, head, sender, len(sender), destination.descriptor, name, len(name)):
+        name = destination.socket_address.raw.raw
+        if not self._library.add_route(
+            self._path, relay_header, sender, len(sender), destination.descriptor, name, len(name)
+        ):
             return False
         if not self._routes:
             self._routes_until = now + _ROUTES_KEPT_S
-        self._routes[head, source] = next_hop
+        self._routes[relay_header, source] = next_hop
         return True
 
     def _check_routes(self, now: float) -> None:
@@ -261,8 +275,8 @@ class FastPath:
         if self._routes and (
             now >= self._routes_until
             or any(
-                self._core.relaying.route(head, source, count=0) != next_hop
-                for (head, source), next_hop in self._routes.items()
+                self._core.relaying.route(relay_header, source, count=0) != next_hop
+                for (relay_header, source), next_hop in self._routes.items()
             )
         ):
             self._routes.clear()
@@ -270,19 +284,20 @@ class FastPath:
 
     # -- lanes ----------------------------------------------------------------------------------------------------
 
-    def _lane_for(self, peer: Peer) -> _Lane | None:
+    def _peer_slot_for(self, peer: Peer) -> _PeerSlot | None:
         """Return a peer's fast-path cache entry. Create the entry if the peer is reached without a relay."""
-        lane = self._lanes.get(peer)
-        if lane is not None or peer.current is None or peer.address is None or relay_of(peer.address) is not None:
-            return lane
+        peer_slot = self._peer_slots.get(peer)
+        if peer_slot is not None or peer.current is None or peer.address is None or relay_of(peer.address) is not None:
+            return peer_slot
         destination = self._sockets.destination(peer.address)
         if destination is None:
             return None
-        if len(self._lanes) == LANES:
-            for other in list(self._lanes):
-                self._close_lane(other)
-        at = min(set(range(LANES)) - {lane.at for lane in self._lanes.values()})
-        session, name = peer.current.session, destination.name.raw.raw
+        if len(self._peer_slots) == PEER_SLOTS:
+            for other in list(self._peer_slots):
+                self._close_peer_slot(other)
+        at = min(set(range(PEER_SLOTS)) - {peer_slot.pointer for peer_slot in self._peer_slots.values()})
+        session = peer.current.session
+        name = destination.socket_address.raw.raw
         if not self._library.open_lane(
             self._path,
             at,
@@ -293,47 +308,54 @@ class FastPath:
             destination.descriptor,
             name,
             len(name),
-            peer.sizes.size,
+            peer.mtu_search.size,
         ):
             return None
-        lane = self._lanes[peer] = _Lane(at, peer.current, peer.address, peer.sizes.size, destination.descriptor)
-        return lane
+        peer_slot = self._peer_slots[peer] = _PeerSlot(
+            at, peer.current, peer.address, peer.mtu_search.size, destination.descriptor
+        )
+        return peer_slot
 
-    def _check_lanes(self) -> None:
+    def _check_peer_slots(self) -> None:
         """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
-        inboxes, incomplete, held = self._core.inboxes, self._core.incomplete, 0
-        for peer, lane in list(self._lanes.items()):
-            number = lane.inbox.session.local
+        receive_states = self._core.receive_states
+        incomplete = self._core.incomplete
+        held = 0
+        for peer, peer_slot in list(self._peer_slots.items()):
+            number = peer_slot.receive_state.session.local
             if (
-                peer.current is not lane.inbox
-                or inboxes.get(number) is not lane.inbox
-                or peer.address != lane.address
-                or peer.sizes.size != lane.size
+                peer.current is not peer_slot.receive_state
+                or receive_states.get(number) is not peer_slot.receive_state
+                or peer.address != peer_slot.address
+                or peer.mtu_search.size != peer_slot.size
             ):
-                self._close_lane(peer)
-            elif number in incomplete and (lane.inbox.recovery.gaps or lane.inbox.reorder_buffer.waiting):
-                held |= 1 << lane.at
-        if held != self._held:
-            self._held = held
+                self._close_peer_slot(peer)
+            elif number in incomplete and (
+                peer_slot.receive_state.recovery.gaps or peer_slot.receive_state.reorder_buffer.waiting
+            ):
+                held |= 1 << peer_slot.pointer
+        if held != self._blocked_slots:
+            self._blocked_slots = held
             self._library.hold_lanes(self._path, held)
 
-    def _close_lane(self, peer: Peer) -> None:
-        self._library.close_lane(self._path, self._lanes.pop(peer).at)
+    def _close_peer_slot(self, peer: Peer) -> None:
+        self._library.close_lane(self._path, self._peer_slots.pop(peer).pointer)
 
-    def _note_activity(self, peer: Peer, lane: _Lane, now: float) -> None:
+    def _note_activity(self, peer: Peer, peer_slot: _PeerSlot, now: float) -> None:
         activity = self._activity
-        self._library.collect(self._path, lane.at, ctypes.byref(activity))
+        self._library.collect(self._path, peer_slot.pointer, ctypes.byref(activity))
         peer.sent += activity.sent
         peer.received += activity.received
         peer.frames_at = max(peer.frames_at, activity.frames_at)
         if activity.received_at:
-            peer.received_at, peer.unanswered_since = activity.received_at, activity.unanswered_since or None
+            peer.received_at = activity.received_at
+            peer.unanswered_since = activity.unanswered_since or None
         elif peer.unanswered_since is None:
             peer.unanswered_since = activity.unanswered_since or None
         if activity.unsent:
             self._sender.note_unsent(peer, activity.unsent_error, now, activity.unsent)
         if activity.undelivered:
-            self._receivers[lane.descriptor].note_undelivered(activity.undelivered_error, activity.undelivered)
+            self._receivers[peer_slot.descriptor].note_undelivered(activity.undelivered_error, activity.undelivered)
         self._core.schedule(peer, now)
 
 
@@ -344,7 +366,8 @@ def _load() -> ctypes.CDLL | None:
     except OSError as exc:
         log.info("the sleeve's native library is not in use; forwarding frames in Python", extra=fields(reason=exc))
         return None
-    pointer, number = ctypes.c_void_p, ctypes.c_uint32
+    pointer = ctypes.c_void_p
+    number = ctypes.c_uint32
     for name, result, *arguments in (
         ("create", pointer, ctypes.c_int, ctypes.c_int, number, ctypes.c_bool),
         ("destroy", None, pointer),
@@ -387,5 +410,6 @@ def _load() -> ctypes.CDLL | None:
         ("forward", ctypes.c_int, pointer, ctypes.c_double),
     ):
         function = getattr(library, name)
-        function.restype, function.argtypes = result, arguments
+        function.restype = result
+        function.argtypes = arguments
     return library

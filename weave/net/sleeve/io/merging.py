@@ -14,13 +14,18 @@ from collections.abc import Iterator, Sequence
 from struct import Struct
 
 from weave.net.sleeve.limits import MAX_SEGMENTS, TAP_HEADER
-from weave.net.sleeve.protocol.wire import RECORD_HEAD, record_end
+from weave.net.sleeve.protocol.wire import RECORD_HEAD, frame_end
 from weave.system.checksum import checksum, ones_complement_sum
 
 _MAX_MERGED_BYTES = 65_000
 _VIRTIO = Struct("<BBHHHH")
-_NEEDS_CHECKSUM, _GSO_UDP, _CHECKSUM_AT = 1, 5, 6
-_UDP, _UDP_BYTES, _ETHERNET_BYTES, _TYPE = 17, 8, 14, slice(12, 14)
+_NEEDS_CHECKSUM = 1
+_GSO_UDP = 5
+_CHECKSUM_AT = 6
+_UDP = 17
+_UDP_BYTES = 8
+_ETHERNET_BYTES = 14
+_TYPE = slice(12, 14)
 _V4_PLAIN = 0x45
 """The first byte of an IPv4 header without options."""
 _ID = slice(RECORD_HEAD + TAP_HEADER + 18, RECORD_HEAD + TAP_HEADER + 20)
@@ -39,9 +44,9 @@ class _Family:
         self.fields = fields
         self.ip_bytes = ip_bytes
         self.ethertype = ethertype
-        self.udp_at = _ETHERNET_BYTES + ip_bytes
-        self.payload_at = RECORD_HEAD + TAP_HEADER + self.udp_at + _UDP_BYTES
-        self.alone = _VIRTIO.pack(_NEEDS_CHECKSUM, 0, 0, 0, self.udp_at, _CHECKSUM_AT)
+        self.udp_offset = _ETHERNET_BYTES + ip_bytes
+        self.payload_offset = RECORD_HEAD + TAP_HEADER + self.udp_offset + _UDP_BYTES
+        self.single_frame_header = _VIRTIO.pack(_NEEDS_CHECKSUM, 0, 0, 0, self.udp_offset, _CHECKSUM_AT)
         """The virtio header of a single frame with an offloaded checksum."""
 
 
@@ -49,67 +54,78 @@ _V4 = _Family(Struct("<4s10s16s2s2x4s2x12s2s"), 20, b"\x08\0")
 _V6 = _Family(Struct("<4s10s18s2s2s36s2s"), 40, b"\x86\xdd")
 
 
-def merged(unit: memoryview) -> Iterator[Sequence[bytes | memoryview]]:
+def coalesced_frames(batch: memoryview) -> Iterator[Sequence[bytes | memoryview]]:
     """Yield a `writev` buffer list for each frame of a frame batch, after coalescing UDP frames of the same flow.
 
     Raise `SleeveError` if the batch is truncated.
     """
-    at, end = 0, len(unit)
+    at = 0
+    end = len(batch)
     while at < end:
-        start, at = at, record_end(unit, at)
+        start = at
+        at = frame_end(batch, at)
         stride = at - start
-        count, family = _run(unit, start, stride)
+        count, family = _coalescible_run(batch, start, stride)
         if family is None:
-            yield (unit[start + RECORD_HEAD : at],)
+            yield (batch[start + RECORD_HEAD : at],)
             continue
         at = start + count * stride
-        head = _head(family, unit[start : start + family.payload_at], stride - family.payload_at, count)
-        yield [head, *(unit[place + family.payload_at : place + stride] for place in range(start, at, stride))]
+        header = _coalesced_header(
+            family, batch[start : start + family.payload_offset], stride - family.payload_offset, count
+        )
+        yield [header, *(batch[place + family.payload_offset : place + stride] for place in range(start, at, stride))]
 
 
-def _run(unit: memoryview, start: int, stride: int) -> tuple[int, _Family | None]:
+def _coalescible_run(batch: memoryview, start: int, stride: int) -> tuple[int, _Family | None]:
     """Return how many consecutive UDP frames can be coalesced, and their header layout."""
-    virtio = unit[start + RECORD_HEAD : start + RECORD_HEAD + TAP_HEADER]
-    family = _V4 if virtio == _V4.alone else _V6 if virtio == _V6.alone else None
-    if family is None or stride <= family.payload_at:
+    virtio = batch[start + RECORD_HEAD : start + RECORD_HEAD + TAP_HEADER]
+    if virtio == _V4.single_frame_header:
+        family = _V4
+    elif virtio == _V6.single_frame_header:
+        family = _V6
+    else:
+        return 1, None
+    if stride <= family.payload_offset:
         return 1, None
     unpack = family.fields.unpack_from
-    first = unpack(unit, start)
-    end = min(len(unit), start + stride * min(MAX_SEGMENTS, _MAX_MERGED_BYTES // (stride - family.payload_at)))
+    first = unpack(batch, start)
+    end = min(len(batch), start + stride * min(MAX_SEGMENTS, _MAX_MERGED_BYTES // (stride - family.payload_offset)))
     at = start + stride
-    while at + stride <= end and unpack(unit, at) == first:
+    while at + stride <= end and unpack(batch, at) == first:
         at += stride
     count = (at - start) // stride
-    return count, family if count > 1 and _is_plain(family, first, stride - family.payload_at) else None
+    return count, family if count > 1 and _is_plain(family, first, stride - family.payload_offset) else None
 
 
 def _is_plain(family: _Family, fields: tuple[bytes, ...], size: int) -> bool:
     """Return whether a frame is unfragmented UDP with `size` payload bytes, and no IP options or extension headers."""
     _, _, first, length, second, _, udp_length = fields
-    if first[_TYPE] != family.ethertype or udp_length != _two(size + _UDP_BYTES):
+    if first[_TYPE] != family.ethertype or udp_length != _pack_u16(size + _UDP_BYTES):
         return False
     if family is _V6:
         return length == udp_length and second[0] == _UDP
     return (
-        length == _two(size + _UDP_BYTES + family.ip_bytes)
+        length == _pack_u16(size + _UDP_BYTES + family.ip_bytes)
         and first[_ETHERNET_BYTES] == _V4_PLAIN
         and second[:2] in _WHOLE
         and second[3] == _UDP
     )
 
 
-def _head(family: _Family, head: memoryview, size: int, count: int) -> bytes:
+def _coalesced_header(family: _Family, header: memoryview, size: int, count: int) -> bytes:
     """Return the headers of the coalesced frame."""
-    _, _, first, _, second, ends, _ = family.fields.unpack_from(head)
+    _, _, first, _, second, ends, _ = family.fields.unpack_from(header)
     data = _UDP_BYTES + size * count
-    length = _two(data)
-    virtio = _VIRTIO.pack(_NEEDS_CHECKSUM, _GSO_UDP, family.udp_at + _UDP_BYTES, size, family.udp_at, _CHECKSUM_AT)
-    udp = ends + length + _two(ones_complement_sum(ends[:-4] + b"\0\x11" + length))
+    length = _pack_u16(data)
+    virtio = _VIRTIO.pack(
+        _NEEDS_CHECKSUM, _GSO_UDP, family.udp_offset + _UDP_BYTES, size, family.udp_offset, _CHECKSUM_AT
+    )
+    udp = ends + length + _pack_u16(ones_complement_sum(ends[:-4] + b"\0\x11" + length))
     if family is _V6:
         return b"".join((virtio, first, length, second, udp))
-    before: bytes = first + _two(data + family.ip_bytes) + bytes(head[_ID]) + second
-    return b"".join((virtio, before, _two(checksum(before[_ETHERNET_BYTES:] + ends[:8])), udp))
+    before: bytes = first + _pack_u16(data + family.ip_bytes) + bytes(header[_ID]) + second
+    return b"".join((virtio, before, _pack_u16(checksum(before[_ETHERNET_BYTES:] + ends[:8])), udp))
 
 
-def _two(number: int) -> bytes:
+def _pack_u16(number: int) -> bytes:
     return number.to_bytes(2, "big")

@@ -13,7 +13,7 @@ from array import array
 from struct import Struct
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.io.buffers import CONTROL_BYTES, PAIR_BYTES, UDP_GRO, Area
+from weave.net.sleeve.io.buffers import CONTROL_BYTES, PAIR_BYTES, UDP_GRO, FragmentBuffer
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES
 from weave.system.datagrams import (
     LENGTH_WORD,
@@ -22,8 +22,8 @@ from weave.system.datagrams import (
     NAME_BYTES,
     Mmsghdr,
     Msghdr,
+    allocate_pinned,
     libc,
-    memory,
     recvmmsg,
 )
 
@@ -40,137 +40,141 @@ _TRIPLE_WORDS = 6
 _header = HEADER.unpack_from
 
 
-class ReceiveBuffers(Area):
+class ReceiveBuffers(FragmentBuffer):
     """Receive buffers with room for all fragments of one maximum-size frame batch."""
 
     __slots__ = (
         "_array",
-        "_array_at",
+        "_array_pointer",
         "_control_lengths",
         "_controls",
         "_dirty",
-        "_joined",
-        "_joined_at",
-        "_joined_words",
+        "_gro_message",
+        "_gro_pointer",
+        "_gro_words",
+        "_initial_headers",
+        "_iovecs",
+        "_iovecs_pointer",
         "_lengths",
         "_name_bytes",
         "_names",
-        "_pristine",
+        "_overflow",
+        "_overflow_pointer",
         "_sender",
-        "_spill",
-        "_spill_at",
-        "_triples",
-        "_triples_at",
-        "batch_size",
-        "most",
+        "max_datagrams",
+        "max_payload",
     )
 
     def __init__(self, size: int, name_bytes: int) -> None:
         self._name_bytes = name_bytes
-        self.batch_size = limits.MAX_FRAGMENTS
+        self.max_datagrams = limits.MAX_FRAGMENTS
         """The number of datagrams for one `recvmmsg`; low while GRO may coalesce datagrams."""
         self._sender = Struct(f"{name_bytes}s").unpack_from
-        self._triples, self._triples_at = memory(8 * _TRIPLE_WORDS * limits.MAX_FRAGMENTS)
-        self._spill, self._spill_at = memory(limits.SPILLS * limits.MAX_DATAGRAM)
-        controls, controls_at = memory(CONTROL_BYTES * limits.MAX_FRAGMENTS)
+        self._iovecs, self._iovecs_pointer = allocate_pinned(8 * _TRIPLE_WORDS * limits.MAX_FRAGMENTS)
+        self._overflow, self._overflow_pointer = allocate_pinned(limits.SPILLS * limits.MAX_DATAGRAM)
+        controls, controls_at = allocate_pinned(CONTROL_BYTES * limits.MAX_FRAGMENTS)
         self._controls = controls.cast("I")
-        self._names, names_at = memory(NAME_BYTES * limits.MAX_FRAGMENTS)
+        self._names, names_at = allocate_pinned(NAME_BYTES * limits.MAX_FRAGMENTS)
         messages = (Mmsghdr * limits.MAX_FRAGMENTS)()
         for index in range(limits.MAX_FRAGMENTS):
             messages[index].message = Msghdr(
                 names_at + index * NAME_BYTES,
                 name_bytes,
-                self._triples_at + index * 8 * _TRIPLE_WORDS,
+                self._iovecs_pointer + index * 8 * _TRIPLE_WORDS,
                 3,
                 controls_at + index * CONTROL_BYTES,
                 CONTROL_BYTES,
                 0,
             )
-        self._array, self._array_at = memoryview(messages).cast("B").cast("I"), ctypes.addressof(messages)
-        self._pristine = memoryview(self._array.tobytes()).cast("I")
+        self._array = memoryview(messages).cast("B").cast("I")
+        self._array_pointer = ctypes.addressof(messages)
+        self._initial_headers = memoryview(self._array.tobytes()).cast("I")
         self._lengths = self._array[LENGTH_WORD :: MMSGHDR_BYTES // 4]
         self._control_lengths = self._array[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
         self._dirty = 0
         """Number of message headers that the kernel has written since they were last reset."""
-        self._joined = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
-        self._joined_at = ctypes.addressof(self._joined)
-        self._joined_words = memoryview(self._joined).cast("B").cast("Q")
-        super().__init__(size, limits.MAX_DATAGRAM + limits.MAX_UNIT)
+        self._gro_message = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
+        self._gro_pointer = ctypes.addressof(self._gro_message)
+        self._gro_words = memoryview(self._gro_message).cast("B").cast("Q")
+        super().__init__(size, limits.MAX_DATAGRAM + limits.MAX_BATCH)
 
     def lay_out(self, size: int) -> None:
         """Set the expected datagram size, and rebuild the iovecs for that size."""
         super().lay_out(size)
-        self.most = min(limits.MAX_FRAGMENTS, self._payload_bytes // self.room)
+        self.max_payload = min(limits.MAX_FRAGMENTS, self._payload_bytes // self.room)
         """The number of fragments that fit."""
-        self.lay_out_for(self.most)
-        words = self._triples.cast("Q")
-        for index in range(self.most):
+        self.lay_out_for(self.max_payload)
+        words = self._iovecs.cast("Q")
+        for index in range(self.max_payload):
             words[index * _TRIPLE_WORDS : (index + 1) * _TRIPLE_WORDS] = array(
                 "Q",
                 (
-                    self.headers_at + index * HEADER_BYTES,
+                    self.headers_pointer + index * HEADER_BYTES,
                     HEADER_BYTES,
-                    self.payload_at + index * self.room,
+                    self.payload_pointer + index * self.room,
                     self.room,
-                    self._spill_at + index % limits.SPILLS * limits.MAX_DATAGRAM,
+                    self._overflow_pointer + index % limits.SPILLS * limits.MAX_DATAGRAM,
                     limits.MAX_DATAGRAM,
                 ),
             )
 
     # -- one datagram, or several that the kernel joined ----------------------------------------------------------
 
-    def receive_joined(self, descriptor: int, first: int) -> tuple[int, int]:
+    def receive_gro(self, descriptor: int, first: int) -> tuple[int, int]:
         """Receive one datagram or one GRO batch; return the total length and the datagram size.
 
         The datagrams are stored in the buffer slots starting at `first`. The length is -1 if nothing was queued. If the
-        datagram size differs from the size set by `lay_out`, the caller must read the data with `linear`.
+        datagram size differs from the size set by `lay_out`, the caller must read the data with `contiguous`.
         """
-        words = self._joined_words
-        words[1], words[5] = self._name_bytes, CONTROL_BYTES
-        words[2], words[3] = self.iovec_at + first * PAIR_BYTES, 2 * (self.most - first)
-        length = _recvmsg(descriptor, self._joined_at, MSG_DONTWAIT)
+        words = self._gro_words
+        words[1] = self._name_bytes
+        words[5] = CONTROL_BYTES
+        words[2] = self.iovec_pointer + first * PAIR_BYTES
+        words[3] = 2 * (self.max_payload - first)
+        length = _recvmsg(descriptor, self._gro_pointer, MSG_DONTWAIT)
         if length < 0:
             return -1, 0
         has_size = words[5] >= _MIN_CONTROL_BYTES and self._controls[3] == UDP_GRO
         return length, self._controls[4] if has_size else length
 
-    def linear(self, first: int, length: int) -> bytes:
-        """Return the data of the last `receive_joined` as one contiguous buffer."""
+    def contiguous(self, first: int, length: int) -> bytes:
+        """Return the data of the last `receive_gro` as one contiguous buffer."""
         parts = []
-        for index in range(first, self.most):
+        for index in range(first, self.max_payload):
             if length <= 0:
                 break
             parts.append(self.headers[index * HEADER_BYTES : index * HEADER_BYTES + min(length, HEADER_BYTES)])
             length -= HEADER_BYTES
             if length > 0:
-                at = index * self.room
-                parts.append(self.payload[at : at + min(length, self.room)])
+                slot = index * self.room
+                parts.append(self.payload[slot : slot + min(length, self.room)])
                 length -= self.room
         return b"".join(parts)
 
     # -- many datagrams, each by itself --------------------------------------------------------------------------
 
     def receive_many(self, descriptor: int, first: int) -> int:
-        """Receive up to `batch_size` datagrams into the buffer slots, starting at slot `first`; return the count."""
-        room = min(self.most - first, self.batch_size)
-        dirty, at = self._dirty * MMSGHDR_BYTES // 4, first * MMSGHDR_BYTES
-        self._array[:dirty] = self._pristine[:dirty]
-        came = recvmmsg(descriptor, self._array_at + at, room, MSG_DONTWAIT, None)
+        """Receive up to `max_datagrams` datagrams into the buffer slots, starting at slot `first`; return the count."""
+        room = min(self.max_payload - first, self.max_datagrams)
+        dirty = self._dirty * MMSGHDR_BYTES // 4
+        slot = first * MMSGHDR_BYTES
+        self._array[:dirty] = self._initial_headers[:dirty]
+        came = recvmmsg(descriptor, self._array_pointer + slot, room, MSG_DONTWAIT, None)
         if came <= 0:
             self._dirty = 0
             return 0
         self._dirty = first + came
         return int(came)
 
-    def length(self, at: int) -> int:
+    def length(self, slot: int) -> int:
         """Return the length of a datagram."""
-        return self._lengths[at]
+        return self._lengths[slot]
 
     def are_full(self, first: int, end: int) -> bool:
         """Return whether all datagrams in the slots from `first` up to `end` have the expected datagram size."""
         return self._lengths[first:end].tolist().count(self.size) == end - first
 
-    def are_one_run(self, first: int, count: int) -> bool:
+    def are_consecutive_fragments(self, first: int, count: int) -> bool:
         """Return whether `count` buffered datagrams, from slot `first` on, have the same source and the expected size.
 
         The last datagram may be shorter. The result is False if GRO coalesced any of them.
@@ -183,48 +187,50 @@ class ReceiveBuffers(Area):
         names = bytes(self._names[first * NAME_BYTES : (last + 1) * NAME_BYTES])
         return names == names[:NAME_BYTES] * count
 
-    def joined_size(self, at: int) -> int:
-        """Return the GRO segment size of the data in receive buffer `at`; the full length for a single datagram."""
-        control = at * CONTROL_BYTES // 4
-        has_size = self._control_lengths[at] >= _MIN_CONTROL_BYTES and self._controls[control + 3] == UDP_GRO
-        return self._controls[control + 4] if has_size else self._lengths[at]
+    def gro_segment_size(self, slot: int) -> int:
+        """Return the GRO segment size of the data in receive buffer `slot`; the full length for a single datagram."""
+        control = slot * CONTROL_BYTES // 4
+        has_size = self._control_lengths[slot] >= _MIN_CONTROL_BYTES and self._controls[control + 3] == UDP_GRO
+        return self._controls[control + 4] if has_size else self._lengths[slot]
 
-    def datagram(self, at: int) -> bytes:
+    def datagram(self, slot: int) -> bytes:
         """Return the datagram in a buffer slot.
 
         The end of an oversized datagram is in a shared overflow buffer, where a later datagram may have overwritten it.
-        Check that with `is_whole`.
+        Check that with `is_intact`.
         """
-        length, place, spill = self._lengths[at], at * self.room, at % limits.SPILLS * limits.MAX_DATAGRAM
+        length = self._lengths[slot]
+        place = slot * self.room
+        spill = slot % limits.SPILLS * limits.MAX_DATAGRAM
         return (
-            bytes(self.headers[at * HEADER_BYTES : at * HEADER_BYTES + min(length, HEADER_BYTES)])
+            bytes(self.headers[slot * HEADER_BYTES : slot * HEADER_BYTES + min(length, HEADER_BYTES)])
             + bytes(self.payload[place : place + max(0, min(length - HEADER_BYTES, self.room))])
-            + bytes(self._spill[spill : spill + max(0, length - self.size)])
+            + bytes(self._overflow[spill : spill + max(0, length - self.size)])
         )
 
-    def is_whole(self, at: int, end: int) -> bool:
-        """Return whether the oversized datagram in slot `at` is intact.
+    def is_intact(self, slot: int, end: int) -> bool:
+        """Return whether the oversized datagram in slot `slot` is intact.
 
         Its excess bytes are in a shared overflow buffer, which a later datagram before slot `end` may have overwritten.
         """
-        return not any(self._lengths[later] > self.size for later in range(at + limits.SPILLS, end, limits.SPILLS))
+        return not any(self._lengths[later] > self.size for later in range(slot + limits.SPILLS, end, limits.SPILLS))
 
-    def move(self, at: int, count: int) -> None:
-        """Move `count` datagrams from buffer slot `at` to the start of the receive buffers."""
-        if at:
-            self.headers[: count * HEADER_BYTES] = self.headers[at * HEADER_BYTES : (at + count) * HEADER_BYTES]
-            self.payload[: count * self.room] = self.payload[at * self.room : (at + count) * self.room]
+    def move(self, slot: int, count: int) -> None:
+        """Move `count` datagrams from buffer slot `slot` to the start of the receive buffers."""
+        if slot:
+            self.headers[: count * HEADER_BYTES] = self.headers[slot * HEADER_BYTES : (slot + count) * HEADER_BYTES]
+            self.payload[: count * self.room] = self.payload[slot * self.room : (slot + count) * self.room]
 
     # -- both modes ----------------------------------------------------------------------------------------------
 
-    def header(self, at: int) -> tuple[int, int, int, int, int]:
+    def header(self, slot: int) -> tuple[int, int, int, int, int]:
         """Return a datagram's header fields: type, fragment count, fragment index, session index and counter."""
-        return _header(self.headers, at * HEADER_BYTES)
+        return _header(self.headers, slot * HEADER_BYTES)
 
-    def sender(self, at: int) -> bytes:
-        """Return the source address of the datagram in buffer slot `at`, as a raw sockaddr.
+    def sender(self, slot: int) -> bytes:
+        """Return the source address of the datagram in buffer slot `slot`, as a raw sockaddr.
 
         For a GRO batch, only slot 0 has the source address.
         """
-        name: bytes = self._sender(self._names, at * NAME_BYTES)[0]
+        name: bytes = self._sender(self._names, slot * NAME_BYTES)[0]
         return name

@@ -13,14 +13,14 @@ from cryptography.exceptions import InvalidTag
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.io.merging import merged
+from weave.net.sleeve.effects import SendDatagram
+from weave.net.sleeve.io.merging import coalesced_frames
 from weave.net.sleeve.io.receive_buffers import ReceiveBuffers
 from weave.net.sleeve.io.relay_forwarder import RelayForwarder
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.model import SendDatagram
 from weave.net.sleeve.path_quality import FAR
-from weave.net.sleeve.peer import Inbox
-from weave.net.sleeve.protocol.session import DATA, NONCE, unit_header
+from weave.net.sleeve.peer import ReceiveState
+from weave.net.sleeve.protocol.session import DATA, NONCE, batch_header
 from weave.net.sleeve.protocol.wire import (
     HEADER,
     HEADER_BYTES,
@@ -29,13 +29,14 @@ from weave.net.sleeve.protocol.wire import (
     RELAY_BYTES,
     TAG_BYTES,
     Address,
-    Kind,
+    DatagramType,
     SleeveError,
-    records,
+    frames_of,
 )
 
 Buffer = bytes | memoryview
-_FRAGMENT, _RELAYED = int(Kind.DATA), int(Kind.RELAYED)
+_FRAGMENT = int(DatagramType.DATA)
+_RELAYED = int(DatagramType.RELAYED)
 _record_length = RECORD_LENGTH.unpack_from
 _nonce = NONCE.pack
 
@@ -44,111 +45,121 @@ class Receiver:
     """Receive the datagrams of one socket."""
 
     def __init__(
-        self, core: SleeveCore, sockets: UdpSockets, descriptor: int, tap: int, size: int, *, merges: bool
+        self, core: SleeveCore, sockets: UdpSockets, descriptor: int, tap: int, size: int, *, supports_udp_gso: bool
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self.held_until = FAR
+        self.partial_deadline = FAR
         """When to stop waiting for the rest of an incomplete frame batch."""
         self.relayed_at = 0.0
         """When `split` last accepted a relayed fragment of a frame batch."""
         self._core = core
-        self._inboxes = core.inboxes
+        self._receive_states = core.receive_states
         self._sockets = sockets
         self._descriptor = descriptor
         self._tap = tap
-        self._merges = merges
-        self._buffers = ReceiveBuffers(size, sockets.name_bytes(descriptor))
-        self._relay_forwarder = RelayForwarder(core, sockets, self._buffers, self.counters, self._open, self._fragment)
-        self._held = 0
+        self._supports_udp_gso = supports_udp_gso
+        self._buffers = ReceiveBuffers(size, sockets.sockaddr_bytes(descriptor))
+        self._relay_forwarder = RelayForwarder(
+            core, sockets, self._buffers, self.counters, self._decrypt_and_deliver, self._handle_fragment
+        )
+        self._buffered_fragments = 0
         """The number of fragments of an incomplete frame batch that occupy the first buffer slots."""
-        self._plain = memoryview(bytearray(limits.MAX_UNIT))
-        self._is_joined = False
+        self._plain = memoryview(bytearray(limits.MAX_BATCH))
+        self._uses_gro = False
         """Whether the kernel currently coalesces datagrams (UDP GRO)."""
         self._singles = 0
         self._misses = self._missed = 0
 
-    def pump(self, now: float) -> None:
+    def process_queued(self, now: float) -> None:
         """Receive queued datagrams, up to the burst limit."""
-        if self._misses >= limits.LAYOUT_MISSES and not self._held:
+        if self._misses >= limits.LAYOUT_MISSES and not self._buffered_fragments:
             self._buffers.lay_out(self._missed)
             self._misses = 0
         for _ in range(limits.BURST):
-            if not (self._pump_joined(now) if self._is_joined else self._pump_many(now)):
+            if not (self._receive_gro(now) if self._uses_gro else self._receive_many(now)):
                 return
 
     def flush_partial(self, now: float) -> None:
         """Move the fragments of incomplete frame batches to the reassembly buffer, which requests retransmissions."""
         self._relay_forwarder.flush_partial(now)
-        buffers, held = self._buffers, self._held
-        self._held, self.held_until = 0, FAR
+        buffers = self._buffers
+        held = self._buffered_fragments
+        self._buffered_fragments = 0
+        self.partial_deadline = FAR
         if not held:
             return
         _, total, _, receiver, counter = buffers.header(0)
-        inbox = self._inboxes.get(receiver)
-        if inbox is None:
+        receive_state = self._receive_states.get(receiver)
+        if receive_state is None:
             return
         for index in range(held):
             piece = bytes(buffers.payload[index * buffers.room : (index + 1) * buffers.room])
-            inbox.reassembly.add(counter, total, index, piece, now)
-        self._core.incomplete[receiver] = inbox
+            receive_state.reassembly.add(counter, total, index, piece, now)
+        self._core.incomplete[receiver] = receive_state
 
     # -- common case --------------------------------------------------------------------------------------------
 
-    def _pump_many(self, now: float) -> bool:
+    def _receive_many(self, now: float) -> bool:
         """Receive separate datagrams with `recvmmsg`; return whether more may be queued."""
-        buffers, at = self._buffers, self._held
-        room, size = buffers.room, buffers.size
-        came = buffers.receive_many(self._descriptor, at)
-        end = at + came
-        has_room = came < buffers.batch_size and end < buffers.most
-        if at and came:
-            at = self._receive_fragments(0, end, now)
-        while at < end:
-            length = buffers.length(at)
-            kind, total, index, receiver, counter = buffers.header(at)
+        buffers = self._buffers
+        slot = self._buffered_fragments
+        room = buffers.room
+        size = buffers.size
+        came = buffers.receive_many(self._descriptor, slot)
+        end = slot + came
+        has_room = came < buffers.max_datagrams and end < buffers.max_payload
+        if slot and came:
+            slot = self._receive_fragments(0, end, now)
+        while slot < end:
+            length = buffers.length(slot)
+            kind, total, index, receiver, counter = buffers.header(slot)
             if kind != _FRAGMENT or index or not HEADER_BYTES < length <= size:
-                run = self._relay_forwarder.run(at, end) if kind == _RELAYED else 0
-                if not run or not self._relayed_run(at, run, buffers.length(at + run - 1), at, now):
-                    self._receive_single(at, end, now)
+                run = self._relay_forwarder.run(slot, end) if kind == _RELAYED else 0
+                if not run or not self._handle_relayed_run(slot, run, buffers.length(slot + run - 1), slot, now):
+                    self._receive_single(slot, end, now)
                     run = 1
-                at += run
+                slot += run
             elif total == 1:
-                offset = at * room
-                sealed = buffers.payload[offset : offset + length - HEADER_BYTES]
-                header = buffers.headers[at * HEADER_BYTES : (at + 1) * HEADER_BYTES]
-                inbox = self._inboxes.get(receiver)
-                if not self._open(inbox, counter, sealed, header, self._sockets.address(buffers.sender(at)), now):
-                    if buffers.joined_size(at) < length:
+                offset = slot * room
+                ciphertext = buffers.payload[offset : offset + length - HEADER_BYTES]
+                header = buffers.headers[slot * HEADER_BYTES : (slot + 1) * HEADER_BYTES]
+                receive_state = self._receive_states.get(receiver)
+                if not self._decrypt_and_deliver(
+                    receive_state, counter, ciphertext, header, self._sockets.address(buffers.sender(slot)), now
+                ):
+                    if buffers.gro_segment_size(slot) < length:
                         # The kernel joined several small units of one size. This is too rare for an earlier check.
-                        self._receive_single(at, end, now)
+                        self._receive_single(slot, end, now)
                     else:
-                        self._note_forged(inbox, counter, now)
-                at += 1
+                        self._note_forged(receive_state, counter, now)
+                slot += 1
             else:
-                at = self._receive_fragments(at, end, now)
+                slot = self._receive_fragments(slot, end, now)
         return not has_room
 
     def _receive_fragments(self, start: int, end: int, now: float) -> int:
         """Reassemble the frame batch whose fragments begin at buffer slot `start`; return the next slot index."""
-        buffers, held = self._buffers, self._held
-        have = min(buffers.header(start)[1], end - start)
-        last = start + have - 1
+        buffers = self._buffers
+        held = self._buffered_fragments
+        received_count = min(buffers.header(start)[1], end - start)
+        last = start + received_count - 1
         if (
-            have > 0
+            received_count > 0
             and buffers.are_full(max(start, held), last)
-            and self._unit(start, have, buffers.length(last), last, now)
+            and self._decrypt_buffered(start, received_count, buffers.length(last), last, now)
         ):
-            return start + have
+            return start + received_count
         if held and not start:
             self.flush_partial(now)
             return held
         self._receive_single(start, end, now)
         return start + 1
 
-    def _pump_joined(self, now: float) -> bool:
+    def _receive_gro(self, now: float) -> bool:
         """Receive datagrams that GRO may have coalesced; return whether any were received."""
-        buffers, held = self._buffers, self._held
-        length, size = buffers.receive_joined(self._descriptor, held)
+        buffers = self._buffers
+        held = self._buffered_fragments
+        length, size = buffers.receive_gro(self._descriptor, held)
         if length < 0:
             return False
         if length <= HEADER_BYTES or size <= HEADER_BYTES:
@@ -157,104 +168,141 @@ class Receiver:
         count = -(-length // size)
         self._singles = 0 if count > 1 else self._singles + 1
         if self._singles >= limits.SINGLES:
-            self._is_joined, self._singles = False, 0
-        fits, last = size == buffers.size or (count == 1 and length < buffers.size), length - (count - 1) * size
-        if fits and (self._unit(0, held + count, last, 0, now) or self._relayed_run(held, count, last, 0, now)):
+            self._uses_gro = False
+            self._singles = 0
+        fits = size == buffers.size or (count == 1 and length < buffers.size)
+        last = length - (count - 1) * size
+        if fits and (
+            self._decrypt_buffered(0, held + count, last, 0, now) or self._handle_relayed_run(held, count, last, 0, now)
+        ):
             return True
-        arrived, sender = buffers.linear(held, length), buffers.sender(0)
+        arrived = buffers.contiguous(held, length)
+        sender = buffers.sender(0)
         self.flush_partial(now)
         self.split(arrived, size, sender, now)
         return True
 
-    def _relayed_run(self, first: int, count: int, last: int, named: int, now: float) -> bool:
+    def _handle_relayed_run(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
         """Forward or decrypt consecutive relayed datagrams together; return False if they must be processed singly."""
         relay_forwarder = self._relay_forwarder
-        if not relay_forwarder.take(first, count, last, named, now):
+        if not relay_forwarder.forward_or_decrypt(first, count, last_bytes, sender_index, now):
             return False
         if count > 1:
             self._misses = 0
-        self.held_until = min(self.held_until, relay_forwarder.until) if self._held else relay_forwarder.until
+        self.partial_deadline = (
+            min(self.partial_deadline, relay_forwarder.partial_deadline)
+            if self._buffered_fragments
+            else relay_forwarder.partial_deadline
+        )
         return True
 
-    def _unit(self, start: int, have: int, last: int, named: int, now: float) -> bool:
+    def _decrypt_buffered(
+        self, start: int, received_count: int, last_bytes: int, sender_index: int, now: float
+    ) -> bool:
         """Decrypt consecutive buffered fragments as one frame batch, or hold them until the rest of the batch arrives.
 
-        Return False if the fragments must be processed singly. `named` is the index of the buffer slot that contains
-        the source address.
+        Return False if the fragments must be processed singly. `sender_index` is the index of the buffer slot that
+        contains the source address.
         """
         buffers = self._buffers
         kind, total, index, receiver, counter = buffers.header(start)
-        if kind != _FRAGMENT or index or have > total or (have < total and last != buffers.size):
+        if (
+            kind != _FRAGMENT
+            or index
+            or received_count > total
+            or (received_count < total and last_bytes != buffers.size)
+        ):
             return False
-        if have > 1 and buffers.header(start + have - 1) != (kind, total, have - 1, receiver, counter):
+        if received_count > 1 and buffers.header(start + received_count - 1) != (
+            kind,
+            total,
+            received_count - 1,
+            receiver,
+            counter,
+        ):
             return False
-        if have < total:
-            buffers.move(start, have)
-            self._held, self.held_until = have, min(now + limits.NACK_TAIL_S, self._relay_forwarder.until)
+        if received_count < total:
+            buffers.move(start, received_count)
+            self._buffered_fragments = received_count
+            self.partial_deadline = min(now + limits.NACK_TAIL_S, self._relay_forwarder.partial_deadline)
             return True
         offset = start * buffers.room
-        sealed = buffers.payload[offset : offset + (have - 1) * buffers.room + last - HEADER_BYTES]
+        ciphertext = buffers.payload[offset : offset + (received_count - 1) * buffers.room + last_bytes - HEADER_BYTES]
         header = buffers.headers[start * HEADER_BYTES : (start + 1) * HEADER_BYTES]
-        address = self._sockets.address(buffers.sender(named))
-        if not self._open(self._inboxes.get(receiver), counter, sealed, header, address, now):
+        address = self._sockets.address(buffers.sender(sender_index))
+        if not self._decrypt_and_deliver(self._receive_states.get(receiver), counter, ciphertext, header, address, now):
             return False
-        self._held, self._misses, self.held_until = 0, 0, self._relay_forwarder.until
+        self._buffered_fragments = 0
+        self._misses = 0
+        self.partial_deadline = self._relay_forwarder.partial_deadline
         return True
 
-    def _open(
-        self, inbox: Inbox | None, counter: int, sealed: Buffer, header: Buffer, address: Address, now: float
+    def _decrypt_and_deliver(
+        self,
+        receive_state: ReceiveState | None,
+        counter: int,
+        ciphertext: Buffer,
+        header: Buffer,
+        address: Address,
+        now: float,
     ) -> bool:
         """Decrypt and deliver a frame batch. Return False only if authentication fails."""
-        if inbox is None:
+        if receive_state is None:
             self.counters["units of no session"] += 1
             return True
-        session = inbox.session
-        seen = session.seen
+        session = receive_state.session
+        seen = session.replay_window
         before = seen.highest
         if counter <= before and not seen.is_new(counter):
             self.counters["units that came twice"] += 1
             return True
-        length = len(sealed) - TAG_BYTES
-        if not 0 < length <= limits.MAX_UNIT:
+        length = len(ciphertext) - TAG_BYTES
+        if not 0 < length <= limits.MAX_BATCH:
             self.counters["units of a wrong length"] += 1
             return True
         plain = self._plain[:length]
         try:
-            session.opener.decrypt_into(_nonce(DATA, counter), sealed, header, plain)
+            session.decryptor.decrypt_into(_nonce(DATA, counter), ciphertext, header, plain)
         except InvalidTag:
             return False
         seen.mark(counter)
-        inbox.peer.received += length
-        self._core.unit_authenticated(inbox, counter, before, address, now)
-        if inbox.recovery.gaps or inbox.reorder_buffer.waiting:
-            inbox.reorder_buffer.hold(counter, bytes(plain), now, inbox.peer.probes.rtt_s or 0.0)
-            self.release(inbox, now)
+        receive_state.peer.received += length
+        self._core.batch_authenticated(receive_state, counter, before, address, now)
+        if receive_state.recovery.gaps or receive_state.reorder_buffer.waiting:
+            receive_state.reorder_buffer.add(counter, bytes(plain), now, receive_state.peer.probes.rtt_s or 0.0)
+            self.release(receive_state, now)
         else:
             self.deliver(plain)
         return True
 
-    def open_unit(self, inbox: Inbox, header: bytes, sealed: bytes, sender: bytes, now: float) -> bool:
+    def decrypt_batch(
+        self, receive_state: ReceiveState, header: bytes, ciphertext: bytes, sender: bytes, now: float
+    ) -> bool:
         """Decrypt and deliver a complete frame batch. Return False only if authentication fails."""
-        return self._open(inbox, HEADER.unpack(header)[4], sealed, header, self._sockets.address(sender), now)
+        return self._decrypt_and_deliver(
+            receive_state, HEADER.unpack(header)[4], ciphertext, header, self._sockets.address(sender), now
+        )
 
-    def release(self, inbox: Inbox, now: float) -> None:
+    def release(self, receive_state: ReceiveState, now: float) -> None:
         """Deliver the frame batches that are now in order from the reorder buffer."""
-        for unit in inbox.reorder_buffer.release(inbox.recovery.oldest_above(inbox.reorder_buffer.passed), now):
-            self.deliver(memoryview(unit))
+        for batch in receive_state.reorder_buffer.release(
+            receive_state.recovery.oldest_above(receive_state.reorder_buffer.skipped_through), now
+        ):
+            self.deliver(memoryview(batch))
 
-    def deliver(self, plain: memoryview) -> None:
+    def deliver(self, plaintext: memoryview) -> None:
         """Write the frames of a frame batch to the bridge."""
-        length = len(plain)
-        if length < RECORD_HEAD or _record_length(plain)[0] != length - RECORD_HEAD:
-            self._deliver_several(plain)
+        length = len(plaintext)
+        if length < RECORD_HEAD or _record_length(plaintext)[0] != length - RECORD_HEAD:
+            self._deliver_several(plaintext)
             return
         try:
-            os.write(self._tap, plain[RECORD_HEAD:])
+            os.write(self._tap, plaintext[RECORD_HEAD:])
         except OSError as exc:
             self.note_undelivered(exc.errno)
 
-    def _deliver_several(self, unit: memoryview) -> None:
-        frames = merged(unit) if self._merges else ((frame,) for frame in records(unit))
+    def _deliver_several(self, batch: memoryview) -> None:
+        frames = coalesced_frames(batch) if self._supports_udp_gso else ((frame,) for frame in frames_of(batch))
         try:
             for parts in frames:
                 self._write(parts)
@@ -273,26 +321,27 @@ class Receiver:
 
     # -- general case -------------------------------------------------------------------------------------------
 
-    def _receive_single(self, at: int, end: int, now: float) -> None:
+    def _receive_single(self, slot: int, end: int, now: float) -> None:
         """Check the length of one buffered datagram, and dispatch it. `end` is the number of filled slots."""
         buffers = self._buffers
-        length, size = buffers.length(at), buffers.joined_size(at)
+        length = buffers.length(slot)
+        size = buffers.gro_segment_size(slot)
         if length <= HEADER_BYTES or size <= HEADER_BYTES:
             self.counters["datagrams too short"] += 1
             return
         if length > buffers.size:
-            buffers.batch_size = limits.SPILLS
-            if not buffers.is_whole(at, end):
+            buffers.max_datagrams = limits.SPILLS
+            if not buffers.is_intact(slot, end):
                 self.counters["datagrams in each other's way"] += 1
                 return
-            self._is_joined = size == buffers.size
-        self.split(buffers.datagram(at), size, buffers.sender(at), now)
+            self._uses_gro = size == buffers.size
+        self.split(buffers.datagram(slot), size, buffers.sender(slot), now)
 
-    def split(self, arrived: bytes, size: int, sender: bytes, now: float) -> None:
+    def split(self, gro_batch: bytes, size: int, sender: bytes, now: float) -> None:
         """Split a GRO batch and dispatch each datagram. `sender` is the raw source sockaddr."""
         address = self._sockets.address(sender)
-        for at in range(0, max(1, len(arrived)), size):
-            datagram = arrived[at : at + size]
+        for slot in range(0, max(1, len(gro_batch)), size):
+            datagram = gro_batch[slot : slot + size]
             if len(datagram) <= HEADER_BYTES:
                 self.counters["datagrams too short"] += 1
                 continue
@@ -300,19 +349,20 @@ class Receiver:
             if kind == _RELAYED and len(datagram) > RELAY_BYTES + HEADER_BYTES:
                 kind, total, index = datagram[RELAY_BYTES : RELAY_BYTES + 3]
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
-                self._misses, self._missed = self._misses + 1, len(datagram)
+                self._misses = self._misses + 1
+                self._missed = len(datagram)
             self._dispatch(datagram, address, now)
 
     def _dispatch(self, datagram: bytes, address: Address, now: float) -> None:
         if datagram[0] == _FRAGMENT:
-            self._fragment(datagram, address, now)
+            self._handle_fragment(datagram, address, now)
         elif datagram[0] != _RELAYED:
-            self._core.datagram(datagram, address, now)
+            self._core.handle_datagram(datagram, address, now)
         else:
-            self._relayed(datagram, address, now)
+            self._handle_relayed(datagram, address, now)
 
-    def _relayed(self, datagram: bytes, address: Address, now: float) -> None:
-        taken = self._core.relaying.take(datagram, address)
+    def _handle_relayed(self, datagram: bytes, address: Address, now: float) -> None:
+        taken = self._core.relaying.handle_relayed(datagram, address)
         if taken is not None and datagram[RELAY_BYTES] == _FRAGMENT:
             self.relayed_at = now
         if isinstance(taken, SendDatagram):
@@ -320,28 +370,30 @@ class Receiver:
         elif taken is not None:
             self._dispatch(*taken, now)
 
-    def _fragment(self, datagram: bytes, address: Address, now: float) -> None:
+    def _handle_fragment(self, datagram: bytes, address: Address, now: float) -> None:
         if len(datagram) <= HEADER_BYTES:
             self.counters["datagrams too short"] += 1
             return
         _, total, index, receiver, counter = HEADER.unpack_from(datagram)
-        inbox = self._core.inboxes.get(receiver)
-        if inbox is None:
+        receive_state = self._core.receive_states.get(receiver)
+        if receive_state is None:
             self.counters["units of no session"] += 1
             return
-        sealed = self._reassemble(inbox, counter, total, index, datagram[HEADER_BYTES:], now)
-        if sealed is not None and not self._open(
-            inbox, counter, sealed, unit_header(receiver, counter, total), address, now
+        ciphertext = self._reassemble(receive_state, counter, total, index, datagram[HEADER_BYTES:], now)
+        if ciphertext is not None and not self._decrypt_and_deliver(
+            receive_state, counter, ciphertext, batch_header(receiver, counter, total), address, now
         ):
-            self._note_forged(inbox, counter, now)
+            self._note_forged(receive_state, counter, now)
 
-    def _reassemble(self, inbox: Inbox, counter: int, total: int, index: int, piece: bytes, now: float) -> bytes | None:
+    def _reassemble(
+        self, receive_state: ReceiveState, counter: int, total: int, index: int, fragment: bytes, now: float
+    ) -> bytes | None:
         if total == 1 and index == 0:
-            return piece
-        self._core.incomplete[inbox.session.local] = inbox
-        return inbox.reassembly.add(counter, total, index, piece, now)
+            return fragment
+        self._core.incomplete[receive_state.session.local] = receive_state
+        return receive_state.reassembly.add(counter, total, index, fragment, now)
 
-    def _note_forged(self, inbox: Inbox | None, counter: int, now: float) -> None:
-        assert inbox is not None, "only a unit with a session can fail authentication"
+    def _note_forged(self, receive_state: ReceiveState | None, counter: int, now: float) -> None:
+        assert receive_state is not None, "only a unit with a session can fail authentication"
         self.counters["units that do not authenticate"] += 1
-        inbox.recovery.note_forged(counter, now)
+        receive_state.recovery.note_forged(counter, now)

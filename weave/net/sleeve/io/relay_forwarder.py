@@ -18,32 +18,34 @@ from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.io.receive_buffers import ReceiveBuffers
 from weave.net.sleeve.io.udp import UdpSockets
 from weave.net.sleeve.path_quality import FAR
-from weave.net.sleeve.peer import Inbox
-from weave.net.sleeve.protocol.session import unit_header
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, Address, Kind, relay_of
+from weave.net.sleeve.peer import ReceiveState
+from weave.net.sleeve.protocol.session import batch_header
+from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, Address, DatagramType, relay_of
 
-_FRAGMENT, _RELAYED = int(Kind.DATA), int(Kind.RELAYED)
+_FRAGMENT = int(DatagramType.DATA)
+_RELAYED = int(DatagramType.RELAYED)
 _BOTH_BYTES = RELAY_BYTES + HEADER_BYTES
 _REST = RELAY_BYTES - HEADER_BYTES
 """The part of the relay header that is stored before the fragment in the payload."""
-_HOPS, _ZEROS = 1, slice(2, 4)
+_HOPS = 1
+_ZEROS = slice(2, 4)
 _header = HEADER.unpack_from
-Open = Callable[[Inbox | None, int, bytes, bytes, Address, float], bool]
+Open = Callable[[ReceiveState | None, int, bytes, bytes, Address, float], bool]
 """Decrypts a frame batch (session, counter, ciphertext, header, source, time); returns True if authentic."""
 
 
 @dataclass(frozen=True, slots=True)
-class _PartialUnit:
+class _PartialBatch:
     """The fragments received so far of an incomplete frame batch."""
 
     receiver: int
     counter: int
     total: int
-    have: int
+    received_count: int
     size: int
     """The size of a fragment without its header."""
     address: Address
-    sealed: bytes
+    ciphertext: bytes
 
 
 class RelayForwarder:
@@ -55,93 +57,101 @@ class RelayForwarder:
         sockets: UdpSockets,
         buffers: ReceiveBuffers,
         counters: Counter[str],
-        open_unit: Open,
+        decrypt_batch: Open,
         fragment: Callable[[bytes, Address, float], None],
     ) -> None:
-        self.until = FAR
+        self.partial_deadline = FAR
         """When to stop waiting for the rest of an incomplete frame batch."""
         self._core = core
         self._sockets = sockets
         self._buffers = buffers
         self._counters = counters
-        self._open = open_unit
+        self._decrypt_batch = decrypt_batch
         self._fragment = fragment
-        self._partial: _PartialUnit | None = None
+        self._partial: _PartialBatch | None = None
         self._laid_out = 0
-        self._full: list[memoryview] = []
+        self._full_payloads: list[memoryview] = []
         """The payload of a full fragment in each buffer slot, for the prepared datagram size."""
 
-    def run(self, at: int, end: int) -> int:
-        """Return how many relayed datagrams, from buffer slot `at` on, can be forwarded or decrypted together.
+    def run(self, slot: int, end: int) -> int:
+        """Return how many relayed datagrams, from buffer slot `slot` on, can be forwarded or decrypted together.
 
-        The result is 0 if the caller must handle the datagram in slot `at` itself.
+        The result is 0 if the caller must handle the datagram in slot `slot` itself.
         """
-        buffers, size = self._buffers, self._buffers.size
-        length = buffers.length(at)
-        if length > size or buffers.joined_size(at) != length:
+        buffers = self._buffers
+        size = self._buffers.size
+        length = buffers.length(slot)
+        if length > size or buffers.gro_segment_size(slot) != length:
             return 0
-        kind, total, index, _, _ = self._inner(at) if length > _BOTH_BYTES else (_RELAYED, 0, 0, 0, 0)
+        kind, total, index, _, _ = self._inner_datagram(slot) if length > _BOTH_BYTES else (_RELAYED, 0, 0, 0, 0)
         if kind != _FRAGMENT or index + 1 >= total:
             return 1
         if length < size:
             return 0  # a full datagram of another size than prepared
-        count = min(total - index, end - at)
-        return count if buffers.are_one_run(at, count) else 1
+        count = min(total - index, end - slot)
+        return count if buffers.are_consecutive_fragments(slot, count) else 1
 
-    def take(self, first: int, count: int, last: int, named: int, now: float) -> bool:
+    def forward_or_decrypt(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
         """Forward or decrypt consecutive relayed datagrams together; return False if they must be processed singly.
 
-        `named` is the index of the buffer slot that contains the datagrams' source address.
+        `sender_index` is the index of the buffer slot that contains the datagrams' source address.
         """
         buffers = self._buffers
-        if last <= RELAY_BYTES or buffers.headers[first * HEADER_BYTES] != _RELAYED:
+        if last_bytes <= RELAY_BYTES or buffers.headers[first * HEADER_BYTES] != _RELAYED:
             return False
-        head = self._common_head(first, count)
-        if head is None:
+        relay_header = self._common_header(first, count)
+        if relay_header is None:
             return False
-        where = self._core.relaying.route(head, self._sockets.address(buffers.sender(named)), count)
+        where = self._core.relaying.route(relay_header, self._sockets.address(buffers.sender(sender_index)), count)
         if where is None:
             return True
         if relay_of(where) is None:
-            return self._forward(first, count, last, head[_HOPS], where)
-        return self._reassemble(first, count, last, where, now)
+            return self._forward(first, count, last_bytes, relay_header[_HOPS], where)
+        return self._reassemble(first, count, last_bytes, where, now)
 
     def flush_partial(self, now: float) -> None:
         """Move the fragments of an incomplete frame batch to the reassembly buffer, which requests retransmissions."""
-        partial, self._partial, self.until = self._partial, None, FAR
+        partial = self._partial
+        self._partial = None
+        self.partial_deadline = FAR
         if partial is None:
             return
-        for index in range(partial.have):
+        for index in range(partial.received_count):
             header = HEADER.pack(_FRAGMENT, partial.total, index, partial.receiver, partial.counter)
             self._fragment(
-                header + partial.sealed[index * partial.size : (index + 1) * partial.size], partial.address, now
+                header + partial.ciphertext[index * partial.size : (index + 1) * partial.size], partial.address, now
             )
 
-    def _common_head(self, first: int, count: int) -> bytes | None:
+    def _common_header(self, first: int, count: int) -> bytes | None:
         """Return the relay header and inner datagram type of `count` buffered datagrams; None unless all are equal.
 
         Also return None if a reserved byte is set, so that unknown formats are not forwarded.
         """
-        buffers, room = self._buffers, self._buffers.room
-        offset, end = first * room, (first + count - 1) * room
-        heads = bytes(buffers.headers[first * HEADER_BYTES : (first + count) * HEADER_BYTES])
-        head, rest = heads[:HEADER_BYTES], bytes(buffers.payload[offset : offset + _REST + 1])
-        if count > 1:
-            if heads != head * count:
-                return None
-            for at in range(_REST + 1):
-                if bytes(buffers.payload[offset + at : end + at + 1 : room]) != rest[at : at + 1] * count:
-                    return None
-        return None if head[_ZEROS] != b"\0\0" else head + rest
-
-    def _forward(self, first: int, count: int, last: int, hops: int, where: Address) -> bool:
         buffers = self._buffers
-        destination = self._sockets.destinations.get(where) or self._sockets.destination(where)
+        room = self._buffers.room
+        offset = first * room
+        end = (first + count - 1) * room
+        heads = bytes(buffers.headers[first * HEADER_BYTES : (first + count) * HEADER_BYTES])
+        relay_header = heads[:HEADER_BYTES]
+        rest = bytes(buffers.payload[offset : offset + _REST + 1])
+        if count > 1:
+            if heads != relay_header * count:
+                return None
+            for slot in range(_REST + 1):
+                if bytes(buffers.payload[offset + slot : end + slot + 1 : room]) != rest[slot : slot + 1] * count:
+                    return None
+        return None if relay_header[_ZEROS] != b"\0\0" else relay_header + rest
+
+    def _forward(self, first: int, count: int, last_bytes: int, hops: int, next_hop: Address) -> bool:
+        buffers = self._buffers
+        destination = self._sockets.destinations.get(next_hop) or self._sockets.destination(next_hop)
         if destination is None:
             return True
         hops_left = buffers.headers[first * HEADER_BYTES + _HOPS : (first + count) * HEADER_BYTES : HEADER_BYTES]
         hops_left[:] = bytes((hops - 1,)) * count
-        error = buffers.send_places(destination.descriptor, destination.name, first, count, last - HEADER_BYTES)
+        error = buffers.send_fragments(
+            destination.descriptor, destination.socket_address, first, count, last_bytes - HEADER_BYTES
+        )
         if not error:
             return True
         if error == errno.EAGAIN:
@@ -151,51 +161,70 @@ class RelayForwarder:
         hops_left[:] = bytes((hops,)) * count
         return False
 
-    def _reassemble(self, first: int, count: int, last: int, address: Address, now: float) -> bool:
-        buffers, partial = self._buffers, self._partial
-        kind, total, index, receiver, counter = self._inner(first) if last > _BOTH_BYTES else (0, 0, 0, 0, 0)
-        have, size = index + count, buffers.size - _BOTH_BYTES
-        if kind != _FRAGMENT or have > min(total, limits.MAX_FRAGMENTS) or (have < total and last != buffers.size):
+    def _reassemble(self, first: int, count: int, last_bytes: int, address: Address, now: float) -> bool:
+        buffers = self._buffers
+        partial = self._partial
+        kind, total, index, receiver, counter = (
+            self._inner_datagram(first) if last_bytes > _BOTH_BYTES else (0, 0, 0, 0, 0)
+        )
+        received_count = index + count
+        size = buffers.size - _BOTH_BYTES
+        if (
+            kind != _FRAGMENT
+            or received_count > min(total, limits.MAX_FRAGMENTS)
+            or (received_count < total and last_bytes != buffers.size)
+        ):
             return False
-        if count > 1 and self._inner(first + count - 1) != (kind, total, have - 1, receiver, counter):
+        if count > 1 and self._inner_datagram(first + count - 1) != (
+            kind,
+            total,
+            received_count - 1,
+            receiver,
+            counter,
+        ):
             return False
-        pieces = self._pieces(first, count, last)
+        pieces = self._fragment_payloads(first, count, last_bytes)
         if index:
             if partial is None or (
                 partial.receiver,
                 partial.counter,
                 partial.total,
-                partial.have,
+                partial.received_count,
                 partial.size,
                 partial.address,
             ) != (receiver, counter, total, index, size, address):
                 return False
-            pieces.insert(0, partial.sealed)
+            pieces.insert(0, partial.ciphertext)
         elif partial is not None:
             self.flush_partial(now)
-        sealed = b"".join(pieces)
-        if have < total:
-            self._partial = _PartialUnit(receiver, counter, total, have, size, address, sealed)
-            self.until = now + limits.NACK_TAIL_S
+        ciphertext = b"".join(pieces)
+        if received_count < total:
+            self._partial = _PartialBatch(receiver, counter, total, received_count, size, address, ciphertext)
+            self.partial_deadline = now + limits.NACK_TAIL_S
             return True
-        header = unit_header(receiver, counter, total)
-        if not self._open(self._core.inboxes.get(receiver), counter, sealed, header, address, now):
+        header = batch_header(receiver, counter, total)
+        if not self._decrypt_batch(self._core.receive_states.get(receiver), counter, ciphertext, header, address, now):
             self.flush_partial(now)
             return False
         if index:
-            self._partial, self.until = None, FAR
+            self._partial = None
+            self.partial_deadline = FAR
         return True
 
-    def _inner(self, at: int) -> tuple[int, int, int, int, int]:
-        return _header(self._buffers.payload, at * self._buffers.room + _REST)
+    def _inner_datagram(self, slot: int) -> tuple[int, int, int, int, int]:
+        return _header(self._buffers.payload, slot * self._buffers.room + _REST)
 
-    def _pieces(self, first: int, count: int, last: int) -> list[memoryview | bytes]:
+    def _fragment_payloads(self, first: int, count: int, last_bytes: int) -> list[memoryview | bytes]:
         """Return the payload of each fragment."""
-        payload, room, most = self._buffers.payload, self._buffers.room, self._buffers.most
+        payload = self._buffers.payload
+        room = self._buffers.room
+        max_payload = self._buffers.max_payload
         if self._laid_out != room:
             self._laid_out = room
-            self._full = [payload[at + RELAY_BYTES : at + room] for at in range(0, most * room, room)]
-        pieces: list[memoryview | bytes] = [*self._full[first : first + count - 1]]
-        at = (first + count - 1) * room + RELAY_BYTES
-        pieces.append(payload[at : at + last - _BOTH_BYTES])
+            self._full_payloads = [
+                payload[slot + RELAY_BYTES : slot + room] for slot in range(0, max_payload * room, room)
+            ]
+        pieces: list[memoryview | bytes] = [*self._full_payloads[first : first + count - 1]]
+        slot = (first + count - 1) * room + RELAY_BYTES
+        pieces.append(payload[slot : slot + last_bytes - _BOTH_BYTES])
         return pieces

@@ -14,9 +14,9 @@ from struct import Struct
 from weave.errors import EnvironmentFailure
 from weave.net.sleeve import limits
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.io.buffers import RelaySend, Slot
+from weave.net.sleeve.effects import Resend, SendQueued
+from weave.net.sleeve.io.buffers import RelaySender, SendSlot
 from weave.net.sleeve.io.udp import Destination, UdpSockets
-from weave.net.sleeve.model import Resend, SendQueued
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import stays_in_cluster
 from weave.net.sleeve.protocol.session import DATA, NONCE, SleeveSession
@@ -27,15 +27,15 @@ from weave.net.sleeve.protocol.wire import (
     RECORD_LENGTH,
     TAG_BYTES,
     Address,
-    Kind,
+    DatagramType,
     relay_of,
 )
 
 _MAC_AT = RECORD_HEAD + limits.TAP_HEADER
 _MAX_FRAME_BYTES = 65_600
-_MAX_PLAIN_BYTES = limits.MAX_UNIT - TAG_BYTES
+_MAX_PLAIN_BYTES = limits.MAX_BATCH - TAG_BYTES
 ALL_PEERS = None
-_FRAGMENT = int(Kind.DATA)
+_FRAGMENT = int(DatagramType.DATA)
 _mac = Struct("6s").unpack_from
 _record_length = RECORD_LENGTH.pack_into
 _header = HEADER.pack
@@ -53,36 +53,44 @@ class Sender:
         self._peers = core.peers
         self._sockets = sockets
         self._destinations = sockets.destinations
-        self._relay_send = RelaySend()
+        self._relay_sender = RelaySender()
         self._tap = tap
         self._plain = memoryview(bytearray(_MAX_PLAIN_BYTES + _MAX_FRAME_BYTES + RECORD_HEAD))
         self._first = self._plain[RECORD_HEAD:]
         self._is_quiet = True
         """Whether at most one frame was waiting at the last read."""
-        self._ring: list[Slot] = []
+        self._ring: list[SendSlot] = []
         self._next_index = 0
-        self.kept: dict[tuple[int, int], Slot] = {}
+        self.sent_slots: dict[tuple[int, int], SendSlot] = {}
         """The retransmission buffer for large frame batches, by receiver index and counter."""
-        self._small: deque[bytes] = deque(maxlen=limits.RESEND_SMALL)
+        self._sent_datagrams: deque[bytes] = deque(maxlen=limits.RESEND_SMALL)
         """The retransmission buffer for single-datagram frame batches. Requests are usually for the newest unit."""
-        self.find_elsewhere: Callable[[int, int], Sequence[bytes]] = lambda _receiver, _counter: ()
+        self.find_in_fast_path: Callable[[int, int], Sequence[bytes]] = lambda _receiver, _counter: ()
         """Return the datagrams of a frame batch that the fast path has sent."""
 
-    def pump(self, now: float, first: bytes = b"") -> None:
+    def process_queued(self, now: float, first: bytes = b"") -> None:
         """Read frames from the TAP device and send them to peers, up to the burst limit.
 
         `first` is a frame that the caller has already read. It is sent first.
         """
-        plain, tap, peers, macs, readv = self._plain, self._tap, self._peers, self.macs, os.readv
-        filled, target, units, frames = 0, ALL_PEERS, 0, 0
+        plain = self._plain
+        tap = self._tap
+        peers = self._peers
+        macs = self.macs
+        readv = os.readv
+        filled = 0
+        target = ALL_PEERS
+        batches = 0
+        frames = 0
         room = self._first
         # While frames arrive singly, send the first one without checking for another.
         enough = 0 if self._is_quiet else limits.AGGREGATE
         room[: len(first)] = first
-        while units < limits.BURST:
+        while batches < limits.BURST:
             try:
                 if first:
-                    length, first = len(first), b""
+                    length = len(first)
+                    first = b""
                 else:
                     length = readv(tap, (room,))
             except BlockingIOError:
@@ -99,15 +107,19 @@ class Sender:
             end = filled + RECORD_HEAD + length
             if filled and (destination is not target or end > _MAX_PLAIN_BYTES):
                 self._dispatch(target, plain[:filled], now)
-                units += 1
+                batches += 1
                 plain[: end - filled] = plain[filled:end]
                 end -= filled
-            target, filled = destination, end
+            target = destination
+            filled = end
             if filled < enough:
                 room = plain[filled + RECORD_HEAD :]
                 continue
             self._dispatch(target, plain[:filled], now)
-            units, filled, room, enough = units + 1, 0, self._first, limits.AGGREGATE
+            batches = batches + 1
+            filled = 0
+            room = self._first
+            enough = limits.AGGREGATE
         self._is_quiet = frames < 2
         if filled:
             self._dispatch(target, plain[:filled], now)
@@ -117,128 +129,134 @@ class Sender:
         for batch in queued.batches:
             self._send(queued.peer, memoryview(batch), now)
 
-    def resend(self, desired: Resend) -> None:
+    def resend(self, request: Resend) -> None:
         """Retransmit the frame batches that a peer's NACK requests, if they are still buffered.
 
         They are sent over the path on which the NACK arrived.
         """
-        head, destination = self._route(desired.peer, desired.address)
+        relay_header, destination = self._route(request.peer, request.address)
         if destination is None:
             return
-        for unit in desired.units:
-            slot = self.kept.get((desired.receiver, unit.counter))
+        for batch in request.batches:
+            slot = self.sent_slots.get((request.receiver, batch.counter))
             if slot is not None:
                 self.counters["units sent again"] += 1
-                self._retransmit(slot, unit.missing, head, destination)
+                self._retransmit(slot, batch.missing, relay_header, destination)
                 continue
-            datagrams = self._small_unit(desired.receiver, unit.counter) or self.find_elsewhere(
-                desired.receiver, unit.counter
+            datagrams = self._small_batch(request.receiver, batch.counter) or self.find_in_fast_path(
+                request.receiver, batch.counter
             )
             self.counters["units sent again" if datagrams else "asked for too late"] += 1
             for index, datagram in enumerate(datagrams):
-                if not unit.missing or unit.missing >> index & 1:
-                    destination.send(head + datagram)
+                if not batch.missing or batch.missing >> index & 1:
+                    destination.send(relay_header + datagram)
 
-    def _small_unit(self, receiver: int, counter: int) -> Sequence[bytes]:
+    def _small_batch(self, receiver: int, counter: int) -> Sequence[bytes]:
         header = _header(_FRAGMENT, 1, 0, receiver, counter)
-        return [datagram for datagram in self._small if datagram.startswith(header)]
+        return [datagram for datagram in self._sent_datagrams if datagram.startswith(header)]
 
-    def _retransmit(self, slot: Slot, missing: int, head: bytes, destination: Destination) -> None:
+    def _retransmit(self, slot: SendSlot, missing: int, relay_header: bytes, destination: Destination) -> None:
         if not missing:
-            self._send_slot(slot, head, destination)
+            self._send_slot(slot, relay_header, destination)
             return
         for index in range(slot.total):
             if missing >> index & 1:
-                destination.send(head + slot.fragment(index))
+                destination.send(relay_header + slot.fragment(index))
 
     def _route(self, peer: Peer, address: Address) -> tuple[bytes, Destination | None]:
         """Return the relay header (if any) and the UDP destination for a peer; None if the peer is unreachable."""
-        relay, head = relay_of(address), b""
+        relay = relay_of(address)
+        relay_header = b""
         if relay is not None:
-            through = self._core.relaying.through(relay, peer)
+            through = self._core.relaying.route_via(relay, peer)
             if through is None:
-                return head, None
-            head, address = through
-        return head, self._destinations.get(address) or self._sockets.destination(address)
+                return relay_header, None
+            relay_header, address = through
+        return relay_header, self._destinations.get(address) or self._sockets.destination(address)
 
-    def _dispatch(self, target: Peer | None, plain: memoryview, now: float) -> None:
+    def _dispatch(self, target: Peer | None, plaintext: memoryview, now: float) -> None:
         if target is not ALL_PEERS:
-            self._send(target, plain, now)
+            self._send(target, plaintext, now)
             return
-        is_local = stays_in_cluster(plain)
+        is_local = stays_in_cluster(plaintext)
         for peer in list(self._peers.values()):
             if not peer.config.standby and not (is_local and peer.config.other_cluster):
-                self._send(peer, plain, now)
+                self._send(peer, plaintext, now)
 
-    def _send(self, peer: Peer, plain: memoryview, now: float) -> None:
-        inbox, address = peer.current, peer.address
-        if inbox is None or address is None:
-            if not self._core.idle.enqueue(peer, plain, now):
+    def _send(self, peer: Peer, plaintext: memoryview, now: float) -> None:
+        receive_state = peer.current
+        address = peer.address
+        if receive_state is None or address is None:
+            if not self._core.idle.enqueue(peer, plaintext, now):
                 self.counters["frames for peers without a session"] += 1
             return
-        head, destination = b"", self._destinations.get(address)
+        relay_header = b""
+        destination = self._destinations.get(address)
         if destination is None:
-            head, destination = self._route(peer, address)
+            relay_header, destination = self._route(peer, address)
             if destination is None and relay_of(address) is None:
                 self.counters["frames for addresses of another family"] += 1
                 return
-        peer.sent += len(plain)
-        if len(plain) + TAG_BYTES + HEADER_BYTES <= peer.sizes.size:
-            self._send_small(inbox.session, plain, head, destination)
+        peer.sent += len(plaintext)
+        if len(plaintext) + TAG_BYTES + HEADER_BYTES <= peer.mtu_search.size:
+            self._send_small(receive_state.session, plaintext, relay_header, destination)
         else:
-            self._send_large(peer, inbox.session, plain, head, destination, now)
+            self._send_large(peer, receive_state.session, plaintext, relay_header, destination, now)
         if peer.note_sent(now):
             self._core.schedule(peer, now)
 
     def _send_small(
-        self, session: SleeveSession, plain: memoryview, head: bytes, destination: Destination | None
+        self, session: SleeveSession, plaintext: memoryview, relay_header: bytes, destination: Destination | None
     ) -> None:
-        counter = session.next_unit()
+        counter = session.next_counter()
         header = _header(_FRAGMENT, 1, 0, session.remote, counter)
-        datagram = header + session.sealer.encrypt(_nonce(DATA, counter), plain, header)
+        datagram = header + session.encryptor.encrypt(_nonce(DATA, counter), plaintext, header)
         if destination is not None:
-            destination.send(head + datagram if head else datagram)
-        self._small.append(datagram)
+            destination.send(relay_header + datagram if relay_header else datagram)
+        self._sent_datagrams.append(datagram)
 
     def _send_large(
         self,
         peer: Peer,
         session: SleeveSession,
-        plain: memoryview,
-        head: bytes,
+        plaintext: memoryview,
+        relay_header: bytes,
         destination: Destination | None,
         now: float,
     ) -> None:
-        counter, length = session.next_unit(), len(plain) + TAG_BYTES
-        slot = self._next_slot(peer.sizes.size)
+        counter = session.next_counter()
+        length = len(plaintext) + TAG_BYTES
+        slot = self._next_slot(peer.mtu_search.size)
         slot.fill(session.remote, counter, length, -(-length // slot.room))
-        session.sealer.encrypt_into(_nonce(DATA, counter), plain, slot.headers[:HEADER_BYTES], slot.payload[:length])
+        session.encryptor.encrypt_into(
+            _nonce(DATA, counter), plaintext, slot.headers[:HEADER_BYTES], slot.payload[:length]
+        )
         slot.key = session.remote, counter
-        self.kept[slot.key] = slot
-        if destination is not None and (error := self._send_slot(slot, head, destination)):
+        self.sent_slots[slot.key] = slot
+        if destination is not None and (error := self._send_slot(slot, relay_header, destination)):
             self.note_unsent(peer, error, now)
 
-    def _send_slot(self, slot: Slot, head: bytes, destination: Destination) -> int:
-        if head:
-            return self._relay_send.send(slot, head, destination.descriptor, destination.name)
-        return slot.send(destination.descriptor, destination.name)
+    def _send_slot(self, slot: SendSlot, relay_header: bytes, destination: Destination) -> int:
+        if relay_header:
+            return self._relay_sender.send(slot, relay_header, destination.descriptor, destination.socket_address)
+        return slot.send(destination.descriptor, destination.socket_address)
 
     def note_unsent(self, peer: Peer, error: int, now: float, count: int = 1) -> None:
         """Count the frame batches that the kernel refused to send. After EMSGSIZE, reduce the datagram size."""
         self.counters[f"units not sent: {os.strerror(error)}"] += count
         if error in (errno.EMSGSIZE, errno.EINVAL):
-            peer.sizes.most = min(peer.sizes.most, peer.sizes.size - 1)
-            peer.sizes.shrink(now)
+            peer.mtu_search.max_payload = min(peer.mtu_search.max_payload, peer.mtu_search.size - 1)
+            peer.mtu_search.shrink(now)
 
-    def _next_slot(self, size: int) -> Slot:
+    def _next_slot(self, size: int) -> SendSlot:
         if len(self._ring) < limits.RESEND_RING:
-            slot = Slot(size)
+            slot = SendSlot(size)
             self._ring.append(slot)
             return slot
         slot = self._ring[self._next_index]
         self._next_index = (self._next_index + 1) % limits.RESEND_RING
         if slot.key is not None:
-            self.kept.pop(slot.key, None)
+            self.sent_slots.pop(slot.key, None)
         if slot.size != size:
             slot.lay_out(size)
         return slot

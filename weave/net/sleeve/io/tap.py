@@ -16,10 +16,20 @@ from weave.net.sleeve.limits import TAP_HEADER
 
 DEVICE = "/dev/net/tun"
 _TUNGETFEATURES = 0x800454CF
-_TUNSETIFF, _TUNSETPERSIST, _TUNSETOFFLOAD, _TUNSETVNETHDRSZ = 0x400454CA, 0x400454CB, 0x400454D0, 0x400454D8
-_IFF_TAP, _IFF_NO_PI, _IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
+_TUNSETIFF = 0x400454CA
+_TUNSETPERSIST = 0x400454CB
+_TUNSETOFFLOAD = 0x400454D0
+_TUNSETVNETHDRSZ = 0x400454D8
+_IFF_TAP = 0x0002
+_IFF_NO_PI = 0x1000
+_IFF_VNET_HDR = 0x4000
 _FLAGS = _IFF_TAP | _IFF_NO_PI | _IFF_VNET_HDR
-_CSUM, _TSO4, _TSO6, _ECN, _USO4, _USO6 = 0x01, 0x02, 0x04, 0x08, 0x20, 0x40
+_CSUM = 0x01
+_TSO4 = 0x02
+_TSO6 = 0x04
+_ECN = 0x08
+_USO4 = 0x20
+_USO6 = 0x40
 _OFFLOADS = (_CSUM | _TSO4 | _TSO6 | _ECN | _USO4 | _USO6, _CSUM | _TSO4 | _TSO6 | _ECN)
 """The offloads to enable on the TAP device; the second set is for kernels before 6.2."""
 
@@ -43,7 +53,7 @@ def has_tap() -> bool:
     return bool(struct.unpack("I", answer)[0] & _FLAGS == _FLAGS)
 
 
-def make(name: str) -> None:
+def create(name: str) -> None:
     """Create the persistent TAP device in the calling thread's network namespace, unless the device exists."""
     descriptor = _open(name)
     try:

@@ -11,13 +11,15 @@ from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.sleeve import limits
-from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, Name
+from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
 from weave.net.sleeve.protocol.wire import Address, host, relay_of
 from weave.system.sockets import set_buffer_size
 
 log = logging.getLogger("weave.sleeve")
 
-_IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_PROBE = 10, 23, 3
+_IP_MTU_DISCOVER = 10
+_IPV6_MTU_DISCOVER = 23
+_PMTUDISC_PROBE = 3
 _DESTINATIONS_KEPT = 4096
 _NAME_BYTES: dict[int, int] = {socket.AF_INET: 16, socket.AF_INET6: 28}
 
@@ -25,11 +27,11 @@ _NAME_BYTES: dict[int, int] = {socket.AF_INET: 16, socket.AF_INET6: 28}
 class Destination:
     """A remote address in the forms that the send calls need."""
 
-    __slots__ = ("_address", "_sock", "descriptor", "name")
+    __slots__ = ("_address", "_sock", "descriptor", "socket_address")
 
     def __init__(self, sock: socket.socket, address: Address) -> None:
         self.descriptor = sock.fileno()
-        self.name = Name(pack_address(address))
+        self.socket_address = SocketAddress(pack_address(address))
         self._sock = sock
         self._address = address
 
@@ -70,25 +72,25 @@ class UdpSockets:
 
         Return None if `address` stands for a relayed path, or if no socket has its address family.
         """
-        found = self.destinations.get(address)
-        if found is not None or relay_of(address) is not None:
-            return found
+        destination = self.destinations.get(address)
+        if destination is not None or relay_of(address) is not None:
+            return destination
         sock = self.by_family.get(socket.AF_INET if host(address).version == 4 else socket.AF_INET6)
         if sock is None:
             return None
         if len(self.destinations) >= _DESTINATIONS_KEPT:
             self.destinations.clear()
-        found = self.destinations[address] = Destination(sock, address)
-        return found
+        destination = self.destinations[address] = Destination(sock, address)
+        return destination
 
     def address(self, raw: bytes) -> Address:
         """Decode a raw sockaddr into an address."""
-        found = self._addresses.get(raw)
-        if found is None:
+        address = self._addresses.get(raw)
+        if address is None:
             if len(self._addresses) >= _DESTINATIONS_KEPT:
                 self._addresses.clear()
-            found = self._addresses[raw] = unpack_address(raw)
-        return found
+            address = self._addresses[raw] = unpack_address(raw)
+        return address
 
     def send(self, datagram: bytes, address: Address) -> None:
         """Send one datagram, if there is a socket for the address."""
@@ -96,7 +98,7 @@ class UdpSockets:
         if destination is not None:
             destination.send(datagram)
 
-    def name_bytes(self, descriptor: int) -> int:
+    def sockaddr_bytes(self, descriptor: int) -> int:
         """Return the sockaddr length for a socket's address family."""
         return _NAME_BYTES[next(family for family, sock in self.by_family.items() if sock.fileno() == descriptor)]
 
@@ -122,7 +124,7 @@ def unpack_address(raw: bytes) -> Address:
     return str(IPv6Address(raw[8:24])), port
 
 
-def _open(family: int, where: str, port: int) -> socket.socket:
+def _open(family: int, host: str, port: int) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
@@ -133,7 +135,7 @@ def _open(family: int, where: str, port: int) -> socket.socket:
         else:
             sock.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_PROBE)
         sock.setsockopt(SOL_UDP, UDP_GRO, 1)
-        sock.bind((where, port))
+        sock.bind((host, port))
     except OSError:
         sock.close()
         raise

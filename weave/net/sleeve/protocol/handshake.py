@@ -17,9 +17,9 @@ from weave.net.sleeve.protocol.wire import (
     RESPONSE_BYTES,
     RESPONSE_HEAD,
     TAG_BYTES,
+    DatagramType,
     DropReason,
     Key,
-    Kind,
     SleeveError,
 )
 from weave.noise.handshake_state import HandshakeState
@@ -35,7 +35,7 @@ _TAGGED = INITIATION_BYTES - 2 * TAG_BYTES
 class Initiation:
     """A locally initiated handshake that has no response yet."""
 
-    local: int
+    local_index: int
     state: HandshakeState
     datagram: bytes
     first_tag: bytes
@@ -44,16 +44,16 @@ class Initiation:
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class ReceivedInitiation:
     """A received and authenticated handshake initiation. The pre-shared key is not mixed in yet."""
 
-    remote: int
+    remote_index: int
     initiator: Key
     state: HandshakeState
 
 
 def initiate(
-    static: KeyPair, receiver: Key, psk: bytes, *, local: int, ephemeral: bytes, cookie: bytes | None, now: float
+    static: KeyPair, receiver: Key, psk: bytes, *, local_index: int, ephemeral: bytes, cookie: bytes | None, now: float
 ) -> Initiation:
     """Start a handshake. The ephemeral private key (`ephemeral`) must never be used again."""
     state = HandshakeState(
@@ -65,11 +65,11 @@ def initiate(
         psks=[psk],
         remote_static=receiver,
     )
-    body = INITIATION_HEAD.pack(Kind.INITIATION, local) + state.write_message()
+    body = INITIATION_HEAD.pack(DatagramType.INITIATION, local_index) + state.write_message()
     key = tag_key(psk, receiver)
     first = tag(key, body)
     second = bytes(TAG_BYTES) if cookie is None else tag(cookie, body + first)
-    return Initiation(local, state, body + first + second, first, key, now)
+    return Initiation(local_index, state, body + first + second, first, key, now)
 
 
 def initiation_parts(datagram: bytes) -> tuple[int, bytes, bytes, bytes]:
@@ -80,25 +80,32 @@ def initiation_parts(datagram: bytes) -> tuple[int, bytes, bytes, bytes]:
     return sender, datagram[:_TAGGED], datagram[_TAGGED : _TAGGED + TAG_BYTES], datagram[_TAGGED + TAG_BYTES :]
 
 
-def read_initiation(static: KeyPair, psk: bytes, datagram: bytes, ephemeral: bytes) -> Opened:
+def read_initiation(static: KeyPair, psk: bytes, datagram: bytes, ephemeral: bytes) -> ReceivedInitiation:
     """Decrypt a handshake initiation that passed rate limiting; raise `RemoteError` if it does not authenticate."""
     state = HandshakeState(PROTOCOL, initiator=False, prologue=PROLOGUE, static=static, ephemeral=ephemeral, psks=[psk])
     at = INITIATION_HEAD.size
     state.read_message(datagram[at : at + NOISE_1_BYTES])
     assert state.remote_static is not None, "message 1 of IK contains the initiator's key"
-    return Opened(INITIATION_HEAD.unpack_from(datagram)[1], Key(state.remote_static), state)
+    return ReceivedInitiation(INITIATION_HEAD.unpack_from(datagram)[1], Key(state.remote_static), state)
 
 
-def respond(opened: Opened, psk: bytes, *, local: int, now: float) -> tuple[bytes, SleeveSession]:
+def respond(initiation: ReceivedInitiation, psk: bytes, *, local_index: int, now: float) -> tuple[bytes, SleeveSession]:
     """Return the handshake response and the new session.
 
     The responder must not send on this session until it has received a datagram from the initiator.
     """
-    body = RESPONSE_HEAD.pack(Kind.RESPONSE, local, opened.remote) + opened.state.write_message()
-    session = SleeveSession(
-        local=local, remote=opened.remote, keys=opened.state.split_keys(), is_initiator=False, now=now
+    body = (
+        RESPONSE_HEAD.pack(DatagramType.RESPONSE, local_index, initiation.remote_index)
+        + initiation.state.write_message()
     )
-    return body + tag(tag_key(psk, opened.initiator), body), session
+    session = SleeveSession(
+        local_index=local_index,
+        remote_index=initiation.remote_index,
+        keys=initiation.state.split_keys(),
+        is_initiator=False,
+        now=now,
+    )
+    return body + tag(tag_key(psk, initiation.initiator), body), session
 
 
 def response_receiver(datagram: bytes) -> int:
@@ -118,8 +125,8 @@ def complete(initiation: Initiation, datagram: bytes, now: float) -> SleeveSessi
     at = RESPONSE_HEAD.size
     initiation.state.read_message(datagram[at : at + NOISE_2_BYTES])
     return SleeveSession(
-        local=initiation.local,
-        remote=remote,
+        local_index=initiation.local_index,
+        remote_index=remote,
         keys=initiation.state.split_keys(),
         is_initiator=True,
         now=now,

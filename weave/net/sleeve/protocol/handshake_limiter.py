@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.protocol.keys import tag
-from weave.net.sleeve.protocol.wire import COOKIE_HEAD, TAG_BYTES, Address, Kind
+from weave.net.sleeve.protocol.wire import COOKIE_HEAD, TAG_BYTES, Address, DatagramType
 
 _NONCE_BYTES = 12
 _SECRET_BYTES = 32
@@ -29,69 +29,72 @@ class Verdict(Enum):
     COOKIE = "cookie"
 
 
-class Bucket:
+class TokenBucket:
     """A token bucket: a rate and a burst."""
 
     def __init__(self, rate: float, burst: float) -> None:
-        self._rate, self._burst, self._level, self._at = rate, burst, burst, 0.0
+        self._rate = rate
+        self._burst = burst
+        self._tokens = burst
+        self._updated_at = 0.0
 
     def take(self, now: float) -> bool:
         """Take a token; return False if the bucket is empty."""
-        self._level = min(self._burst, self._level + (now - self._at) * self._rate)
-        self._at = now
-        if self._level < 1.0:
+        self._tokens = min(self._burst, self._tokens + (now - self._updated_at) * self._rate)
+        self._updated_at = now
+        if self._tokens < 1.0:
             return False
-        self._level -= 1.0
+        self._tokens -= 1.0
         return True
 
 
 class HandshakeLimiter:
     """Decides which handshake initiations are answered."""
 
-    def __init__(self, random: Callable[[int], bytes]) -> None:
-        self._random = random
-        self._free = Bucket(limits.HANDSHAKES_PER_S, limits.HANDSHAKES_BURST)
-        self._proven = Bucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
-        self._replies = Bucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
+    def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
+        self._random_bytes = random_bytes
+        self._unverified_bucket = TokenBucket(limits.HANDSHAKES_PER_S, limits.HANDSHAKES_BURST)
+        self._verified_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
+        self._cookie_reply_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
         self._seen: OrderedDict[bytes, None] = OrderedDict()
-        self._secrets = (random(_SECRET_BYTES), random(_SECRET_BYTES))
+        self._secrets = (random_bytes(_SECRET_BYTES), random_bytes(_SECRET_BYTES))
         self._renewed = 0.0
 
-    def decide(self, signed: bytes, first: bytes, second: bytes, address: Address, now: float) -> Verdict:
+    def decide(self, signed: bytes, first_tag: bytes, second_tag: bytes, address: Address, now: float) -> Verdict:
         """Decide whether to accept a handshake initiation, drop it, or reply with a cookie challenge."""
-        if first in self._seen:
+        if first_tag in self._seen:
             return Verdict.REFUSE
-        if not self._free.take(now) and not self._is_proven(signed, second, address, now):
-            return Verdict.COOKIE if self._replies.take(now) else Verdict.REFUSE
-        self._seen[first] = None
+        if not self._unverified_bucket.take(now) and not self._has_valid_cookie(signed, second_tag, address, now):
+            return Verdict.COOKIE if self._cookie_reply_bucket.take(now) else Verdict.REFUSE
+        self._seen[first_tag] = None
         if len(self._seen) > limits.SEEN_INITIATIONS:
             self._seen.popitem(last=False)
         return Verdict.SERVE
 
-    def cookie_for(self, key: bytes, first: bytes, receiver: int, address: Address, now: float) -> bytes:
+    def cookie_for(self, key: bytes, first_tag: bytes, receiver: int, address: Address, now: float) -> bytes:
         """Return the encrypted cookie reply, a challenge that verifies an initiator's source address under load."""
-        self._renew(now)
-        nonce = self._random(_NONCE_BYTES)
-        sealed = AESGCM(key).encrypt(nonce, _cookie(self._secrets[0], address), first)
-        return COOKIE_HEAD.pack(Kind.COOKIE, receiver, nonce, sealed)
+        self._rotate_secret(now)
+        nonce = self._random_bytes(_NONCE_BYTES)
+        ciphertext = AESGCM(key).encrypt(nonce, _cookie(self._secrets[0], address), first_tag)
+        return COOKIE_HEAD.pack(DatagramType.COOKIE, receiver, nonce, ciphertext)
 
-    def _is_proven(self, signed: bytes, second: bytes, address: Address, now: float) -> bool:
-        self._renew(now)
+    def _has_valid_cookie(self, signed: bytes, second_tag: bytes, address: Address, now: float) -> bool:
+        self._rotate_secret(now)
         return any(
-            compare_digest(tag(_cookie(secret, address), signed), second) for secret in self._secrets
-        ) and self._proven.take(now)
+            compare_digest(tag(_cookie(secret, address), signed), second_tag) for secret in self._secrets
+        ) and self._verified_bucket.take(now)
 
-    def _renew(self, now: float) -> None:
+    def _rotate_secret(self, now: float) -> None:
         if now - self._renewed >= limits.COOKIE_LIFE_S:
-            self._secrets = (self._random(_SECRET_BYTES), self._secrets[0])
+            self._secrets = (self._random_bytes(_SECRET_BYTES), self._secrets[0])
             self._renewed = now
 
 
-def open_cookie(datagram: bytes, key: bytes, first: bytes) -> bytes | None:
+def decrypt_cookie(datagram: bytes, key: bytes, first_tag: bytes) -> bytes | None:
     """Decrypt the cookie reply to this host's handshake initiation; return None if the reply is forged."""
-    _, _, nonce, sealed = COOKIE_HEAD.unpack(datagram)
+    _, _, nonce, ciphertext = COOKIE_HEAD.unpack(datagram)
     try:
-        return AESGCM(key).decrypt(nonce, sealed, first)
+        return AESGCM(key).decrypt(nonce, ciphertext, first_tag)
     except InvalidTag:
         return None
 

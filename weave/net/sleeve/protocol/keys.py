@@ -34,9 +34,9 @@ def tag(key: bytes, data: bytes | memoryview) -> bytes:
     return blake2s(data, key=key, digest_size=TAG_BYTES, person=_PERSON).digest()
 
 
-def which_key(keys: Sequence[bytes], data: bytes, claimed: bytes) -> int | None:
+def matching_key_index(keys: Sequence[bytes], data: bytes, received_tag: bytes) -> int | None:
     """Return the index of the key that verifies the authentication tag, or None."""
     for number, key in enumerate(keys):
-        if compare_digest(tag(key, data), claimed):
+        if compare_digest(tag(key, data), received_tag):
             return number
     return None

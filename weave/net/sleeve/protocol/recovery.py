@@ -10,27 +10,27 @@ from dataclasses import dataclass
 from weave.net.sleeve import limits
 from weave.net.sleeve.protocol.reassembly import Reassembly
 from weave.net.sleeve.protocol.replay import ReplayWindow
-from weave.net.sleeve.protocol.wire import MissingUnit, missing_unit_bytes
+from weave.net.sleeve.protocol.wire import MissingBatch, missing_batch_bytes
 
 
 @dataclass(slots=True)
 class Gap:
     """A missing frame batch: when it was noticed, and when to request it next."""
 
-    noticed: float
-    due: float
+    noticed_at: float
+    due_at: float
     requests: int = 0
 
 
-class Recovery:
+class LossRecovery:
     """Track the missing frame batches of one session."""
 
-    def __init__(self, seen: ReplayWindow, reassembly: Reassembly) -> None:
+    def __init__(self, replay_window: ReplayWindow, reassembly: Reassembly) -> None:
         self.requests = 0
         """Number of frame batches requested."""
         self.lost = 0
         """The number of frame batches that were not recovered."""
-        self._seen = seen
+        self._replay_window = replay_window
         self._reassembly = reassembly
         self.gaps: dict[int, Gap] = {}
         """The missing frame batches, by counter."""
@@ -44,17 +44,17 @@ class Recovery:
         """Return the lowest missing sequence number above `counter`, or None."""
         return min((gap for gap in self.gaps if gap > counter), default=None)
 
-    def arrived(self, counter: int, before: int, now: float) -> None:
+    def record_arrival(self, counter: int, previous_highest: int, now: float) -> None:
         """Record the arrival of the authenticated frame batch `counter`, and mark the skipped batches as missing.
 
-        `before` is the highest sequence number received until then.
+        `previous_highest` is the highest sequence number received until then.
         """
         if self.gaps:
             self.gaps.pop(counter, None)
-        if counter <= before + 1:
+        if counter <= previous_highest + 1:
             return
-        first = max(before + 1, counter - limits.MAX_MISSING)
-        self.lost += first - (before + 1)
+        first = max(previous_highest + 1, counter - limits.MAX_MISSING)
+        self.lost += first - (previous_highest + 1)
         due = now + limits.NACK_DELAY_S
         for missing in range(first, counter):
             self.gaps[missing] = Gap(now, due)
@@ -63,42 +63,42 @@ class Recovery:
 
     def note_forged(self, counter: int, now: float) -> None:
         """Record a complete frame batch that did not authenticate because it contained a forged fragment."""
-        if counter < self._seen.highest:
+        if counter < self._replay_window.highest:
             self.gaps.setdefault(counter, Gap(now, now))
 
-    def due(self, now: float, rtt_s: float) -> list[MissingUnit]:
+    def due_requests(self, now: float, rtt_s: float) -> list[MissingBatch]:
         """Return the missing frame batches to request now, at most as many as fit into one NACK message."""
-        for counter, unit in self._reassembly.partial.items():
-            if counter not in self.gaps and now >= unit.started_at + limits.NACK_TAIL_S:
+        for counter, batch in self._reassembly.partial.items():
+            if counter not in self.gaps and now >= batch.started_at + limits.NACK_TAIL_S:
                 self.gaps[counter] = Gap(now, now)
-        requested: list[MissingUnit] = []
+        requested: list[MissingBatch] = []
         room = limits.MAX_NACK_BYTES
         for counter, gap in list(self.gaps.items()):
-            if gap.due > now:
+            if gap.due_at > now:
                 continue
-            if gap.requests >= limits.NACKS or now - gap.noticed > limits.NACK_TIMEOUT_S:
+            if gap.requests >= limits.NACKS or now - gap.noticed_at > limits.NACK_TIMEOUT_S:
                 self._abandon(counter)
                 continue
             partial = self._reassembly.partial.get(counter)
-            request = MissingUnit(counter, 0 if partial is None else partial.missing)
-            room -= missing_unit_bytes(request)
+            request = MissingBatch(counter, 0 if partial is None else partial.missing)
+            room -= missing_batch_bytes(request)
             if room < 0:
                 break
             gap.requests += 1
-            gap.due = now + 1.5 * rtt_s + gap.requests * limits.NACK_TAIL_S
+            gap.due_at = now + 1.5 * rtt_s + gap.requests * limits.NACK_TAIL_S
             requested.append(request)
         self.requests += len(requested)
         return requested
 
     def deadline(self) -> float:
         """Return the time at which the next retransmission request is due."""
-        due = min((gap.due for gap in self.gaps.values()), default=float("inf"))
-        for counter, unit in self._reassembly.partial.items():
+        due = min((gap.due_at for gap in self.gaps.values()), default=float("inf"))
+        for counter, batch in self._reassembly.partial.items():
             if counter not in self.gaps:
-                due = min(due, unit.started_at + limits.NACK_TAIL_S)
+                due = min(due, batch.started_at + limits.NACK_TAIL_S)
         return due
 
     def _abandon(self, counter: int) -> None:
         del self.gaps[counter]
-        self._reassembly.forget(counter)
+        self._reassembly.drop(counter)
         self.lost += 1

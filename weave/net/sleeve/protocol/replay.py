@@ -11,7 +11,7 @@ from weave.net.sleeve.limits import REPLAY_WINDOW
 _MASK = (1 << REPLAY_WINDOW) - 1
 
 
-class UnitCounters(ctypes.Structure):
+class BatchCounters(ctypes.Structure):
     """The send and receive counters of one session, in memory shared with `fast_path.c`."""
 
     _fields_ = [("sent", ctypes.c_uint64), ("highest", ctypes.c_int64)]
@@ -26,8 +26,8 @@ class ReplayWindow:
 
     __slots__ = ("_bits", "_counters", "_marked")
 
-    def __init__(self, counters: UnitCounters | None = None) -> None:
-        self._counters = UnitCounters(0, -1) if counters is None else counters
+    def __init__(self, counters: BatchCounters | None = None) -> None:
+        self._counters = BatchCounters(0, -1) if counters is None else counters
         self._bits = 0
         self._marked = -1
         """The highest counter in `_bits`. Only the fast path raises `highest` beyond it, one frame batch at a time."""

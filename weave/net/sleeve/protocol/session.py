@@ -11,11 +11,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.protocol.replay import ReplayWindow, UnitCounters
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, TAG_BYTES, DropReason, Kind, SleeveError
+from weave.net.sleeve.protocol.replay import BatchCounters, ReplayWindow
+from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, TAG_BYTES, DatagramType, DropReason, SleeveError
 
 NONCE = Struct(">IQ")
-DATA, _CONTROL = 0, 1
+DATA = 0
+_CONTROL = 1
 """The nonce prefix, which separates data from control messages."""
 
 
@@ -24,43 +25,43 @@ class SleeveSession:
 
     __slots__ = (
         "_control_sent",
-        "control_seen",
+        "control_replay_window",
         "counters",
         "created_at",
+        "decryptor",
+        "encryptor",
         "initiated_at",
         "is_initiator",
         "keys",
         "local",
-        "opener",
         "remote",
-        "sealer",
-        "seen",
+        "replay_window",
     )
 
     def __init__(
         self,
         *,
-        local: int,
-        remote: int,
+        local_index: int,
+        remote_index: int,
         keys: tuple[bytes, bytes],
         is_initiator: bool,
         now: float,
         initiated_at: float | None = None,
     ) -> None:
-        self.local = local
+        self.local = local_index
         """The session index in datagrams to this host."""
-        self.remote = remote
+        self.remote = remote_index
         self.is_initiator = is_initiator
         self.created_at = now
         self.initiated_at = now if initiated_at is None else initiated_at
         """When the initiation was sent or received."""
         self.keys = keys
         """The sending key and the receiving key."""
-        self.sealer = AESGCM(keys[0])
-        self.opener = AESGCM(keys[1])
-        self.counters = UnitCounters(0, -1)
-        self.seen = ReplayWindow(self.counters)
-        self.control_seen = ReplayWindow()
+        self.encryptor = AESGCM(keys[0])
+        self.decryptor = AESGCM(keys[1])
+        self.counters = BatchCounters(0, -1)
+        self.replay_window = ReplayWindow(self.counters)
+        self.control_replay_window = ReplayWindow()
         self._control_sent = 0
 
     @property
@@ -70,7 +71,7 @@ class SleeveSession:
 
     def is_usable(self, now: float) -> bool:
         """Return whether the session may still encrypt and decrypt."""
-        return now < self.expires_at and self.sent < 2 * limits.REKEY_AFTER_UNITS
+        return now < self.expires_at and self.sent < 2 * limits.REKEY_AFTER_BATCHES
 
     @property
     def expires_at(self) -> float:
@@ -84,56 +85,58 @@ class SleeveSession:
 
     def needs_rekey(self, now: float) -> bool:
         """Return whether the session must be rekeyed, because it is too old or has sent too many frame batches."""
-        return now >= self.rekey_at or self.sent >= limits.REKEY_AFTER_UNITS
+        return now >= self.rekey_at or self.sent >= limits.REKEY_AFTER_BATCHES
 
-    def next_unit(self) -> int:
+    def next_counter(self) -> int:
         """Return the sequence number for the next frame batch."""
         counters = self.counters
         counter = counters.sent
         counters.sent = counter + 1
         return counter
 
-    def seal_control(self, body: bytes, size: int = 0) -> bytes:
+    def encrypt_control(self, body: bytes, size: int = 0) -> bytes:
         """Return a control datagram, padded with zeros to `size` bytes."""
         body = body.ljust(size - HEADER_BYTES - TAG_BYTES, b"\0")
         counter = self._control_sent
         self._control_sent += 1
-        header = HEADER.pack(Kind.CONTROL, 1, 0, self.remote, counter)
-        return header + self.sealer.encrypt(NONCE.pack(_CONTROL, counter), body, header)
+        header = HEADER.pack(DatagramType.CONTROL, 1, 0, self.remote, counter)
+        return header + self.encryptor.encrypt(NONCE.pack(_CONTROL, counter), body, header)
 
-    def open_control(self, datagram: bytes) -> tuple[bytes, bool]:
+    def decrypt_control(self, datagram: bytes) -> tuple[bytes, bool]:
         """Decrypt a control datagram; return its content, and whether its counter is the highest received so far.
 
         Raise `SleeveError` if the datagram is replayed or not authentic.
         """
         counter = HEADER.unpack_from(datagram)[4]
-        if not self.control_seen.is_new(counter):
+        if not self.control_replay_window.is_new(counter):
             raise SleeveError(DropReason.CONTROL_REPLAYED)
         try:
-            body = self.opener.decrypt(NONCE.pack(_CONTROL, counter), datagram[HEADER_BYTES:], datagram[:HEADER_BYTES])
+            body = self.decryptor.decrypt(
+                NONCE.pack(_CONTROL, counter), datagram[HEADER_BYTES:], datagram[:HEADER_BYTES]
+            )
         except (InvalidTag, ValueError) as exc:
             raise SleeveError(DropReason.CONTROL_MAC) from exc
-        is_newest = counter > self.control_seen.highest
-        self.control_seen.mark(counter)
+        is_newest = counter > self.control_replay_window.highest
+        self.control_replay_window.mark(counter)
         return body, is_newest
 
     def header(self, counter: int, total: int, index: int = 0) -> bytes:
         """Return a fragment's header. The first fragment's header is the associated data of the AEAD."""
-        return HEADER.pack(Kind.DATA, total, index, self.remote, counter)
+        return HEADER.pack(DatagramType.DATA, total, index, self.remote, counter)
 
-    def seal_unit(self, counter: int, total: int, plain: bytes) -> bytes:
+    def encrypt_batch(self, counter: int, total: int, plaintext: bytes) -> bytes:
         """Encrypt a whole frame batch."""
-        return self.sealer.encrypt(data_nonce(counter), plain, self.header(counter, total))
+        return self.encryptor.encrypt(data_nonce(counter), plaintext, self.header(counter, total))
 
-    def open_unit(self, counter: int, total: int, sealed: bytes) -> bytes:
+    def decrypt_batch(self, counter: int, total: int, ciphertext: bytes) -> bytes:
         """Decrypt a frame batch; raise `SleeveError` if it is a duplicate, too old or not authentic."""
-        if not self.seen.is_new(counter):
-            raise SleeveError(DropReason.UNIT_REPLAYED)
+        if not self.replay_window.is_new(counter):
+            raise SleeveError(DropReason.BATCH_REPLAYED)
         try:
-            plain = self.opener.decrypt(data_nonce(counter), sealed, unit_header(self.local, counter, total))
+            plain = self.decryptor.decrypt(data_nonce(counter), ciphertext, batch_header(self.local, counter, total))
         except (InvalidTag, ValueError) as exc:
-            raise SleeveError(DropReason.UNIT_MAC) from exc
-        self.seen.mark(counter)
+            raise SleeveError(DropReason.BATCH_MAC) from exc
+        self.replay_window.mark(counter)
         return plain
 
 
@@ -142,6 +145,6 @@ def data_nonce(counter: int) -> bytes:
     return NONCE.pack(DATA, counter)
 
 
-def unit_header(receiver: int, counter: int, total: int) -> bytes:
+def batch_header(receiver: int, counter: int, total: int) -> bytes:
     """Return the header of a frame batch's first fragment, which is the associated data of the AEAD."""
-    return HEADER.pack(Kind.DATA, total, 0, receiver, counter)
+    return HEADER.pack(DatagramType.DATA, total, 0, receiver, counter)

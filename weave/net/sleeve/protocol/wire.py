@@ -28,10 +28,10 @@ from weave.net.sleeve import limits
 Key = NewType("Key", bytes)
 """The static public key of a peer, which identifies the peer in the sleeve."""
 Address = tuple[str, int]
-"""Host and UDP port, as sockets take them; or the result of `via`, for a peer reached through a relay."""
+"""Host and UDP port, as sockets take them; or the result of `relay_address`, for a peer reached through a relay."""
 
 
-class Kind(IntEnum):
+class DatagramType(IntEnum):
     """The first byte of a datagram."""
 
     DATA = 1
@@ -73,7 +73,9 @@ RESPONSE_BYTES = RESPONSE_HEAD.size + NOISE_2_BYTES + TAG_BYTES
 _record_length = RECORD_LENGTH.unpack_from
 _PROBE = Struct("<BBHIQ")
 _ECHO = Struct("<BBHI16sH")
-_SUPPORTS_TRIALS, _TRIAL, _IDLE = 1, 2, 4
+_SUPPORTS_TRIALS = 1
+_TRIAL = 2
+_IDLE = 4
 """Flags of probes and echoes."""
 _NACK_ITEM = Struct("<QB")
 _HINT = Struct("<B32s16sH")
@@ -103,9 +105,9 @@ class DropReason(StrEnum):
     HINT_WITHOUT_ADDRESS = "a hint names no address"
     NACK_TOO_LONG = "too many units are asked for at once"
     NACK_BITMAP_TOO_LONG = "more fragments are asked for than a unit has"
-    UNIT_MAC = "a unit does not authenticate"
-    UNIT_REPLAYED = "a unit came twice"
-    UNIT_TRUNCATED = "a unit ends within a record"
+    BATCH_MAC = "a unit does not authenticate"
+    BATCH_REPLAYED = "a unit came twice"
+    BATCH_TRUNCATED = "a unit ends within a record"
 
 
 class SleeveError(RemoteError):
@@ -134,7 +136,7 @@ class Echo:
 
     size: int
     number: int
-    seen_at: Address | None
+    observed_address: Address | None
     is_trial: bool = False
     supports_trials: bool = True
     is_idle: bool = False
@@ -142,7 +144,7 @@ class Echo:
 
 
 @dataclass(frozen=True, slots=True)
-class MissingUnit:
+class MissingBatch:
     """A NACK entry: a frame batch, and a bitmap of its missing fragments (0 if the whole batch is missing)."""
 
     counter: int
@@ -153,7 +155,7 @@ class MissingUnit:
 class Nack:
     """A NACK message, which requests the retransmission of missing frame batches."""
 
-    units: tuple[MissingUnit, ...]
+    batches: tuple[MissingBatch, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,14 +166,14 @@ class LocateRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Hint:
+class AddressHint:
     """A control message that reports the last observed address of a peer, for NAT hole punching."""
 
     key: Key
     address: Address
 
 
-Control = Probe | Echo | Nack | LocateRequest | Hint
+Control = Probe | Echo | Nack | LocateRequest | AddressHint
 
 
 def encode_control(message: Control) -> bytes:
@@ -181,11 +183,11 @@ def encode_control(message: Control) -> bytes:
             return _PROBE.pack(ControlType.PROBE, _flags(message), size, number, sent)
         case Echo(size, number, seen_at):
             return _ECHO.pack(ControlType.ECHO, _flags(message), size, number, *_pack_address(seen_at))
-        case Nack(units):
-            return bytes([ControlType.NACK, len(units)]) + b"".join(map(_pack_missing_unit, units))
+        case Nack(batches):
+            return bytes([ControlType.NACK, len(batches)]) + b"".join(map(_pack_missing_batch, batches))
         case LocateRequest(key):
             return _LOCATE.pack(ControlType.LOCATE, key)
-        case Hint(key, address):
+        case AddressHint(key, address):
             return _HINT.pack(ControlType.HINT, key, *_pack_address(address))
 
 
@@ -211,7 +213,7 @@ def decode_control(body: bytes) -> Control | None:
                     bool(flags & _IDLE),
                 )
             case ControlType.NACK:
-                return Nack(tuple(_unpack_missing_units(body)))
+                return Nack(tuple(_unpack_missing_batches(body)))
             case ControlType.LOCATE:
                 return LocateRequest(_LOCATE.unpack_from(body)[1])
             case ControlType.HINT:
@@ -219,13 +221,13 @@ def decode_control(body: bytes) -> Control | None:
                 address = _unpack_address(packed, port)
                 if address is None:
                     raise SleeveError(DropReason.HINT_WITHOUT_ADDRESS)
-                return Hint(Key(key), address)
+                return AddressHint(Key(key), address)
     except (ValueError, ArithmeticError, IndexError, struct.error) as exc:
         raise SleeveError(DropReason.CONTROL_TRUNCATED) from exc
     return None
 
 
-def via(relay: str) -> Address:
+def relay_address(relay: str) -> Address:
     """Return the pseudo-address that represents the path through a relay."""
     return _VIA + relay, 0
 
@@ -235,38 +237,40 @@ def relay_of(address: Address) -> str | None:
     return address[0][len(_VIA) :] if address[0].startswith(_VIA) else None
 
 
-def short(key: Key) -> bytes:
+def relay_id_of(key: Key) -> bytes:
     """Return a peer's id for relay headers, which is a short hash of the peer's static key."""
     return blake2s(key, digest_size=SHORT_BYTES, person=b"relay").digest()
 
 
 def host(address: Address) -> IPAddress:
     """Return the host of an address; an IPv4-mapped IPv6 address becomes an IPv4 address."""
-    found = ip_address(address[0].partition("%")[0])
-    return getattr(found, "ipv4_mapped", None) or found
+    parsed = ip_address(address[0].partition("%")[0])
+    return getattr(parsed, "ipv4_mapped", None) or parsed
 
 
-def records(unit: memoryview) -> Iterator[memoryview]:
+def frames_of(batch: memoryview) -> Iterator[memoryview]:
     """Yield the frames of a frame batch, each with its virtio header; raise `SleeveError` if a frame is truncated."""
-    at, end = 0, len(unit)
-    while at < end:
-        offset, at = at + RECORD_HEAD, record_end(unit, at)
-        yield unit[offset:at]
+    start = 0
+    end = len(batch)
+    while start < end:
+        offset = start + RECORD_HEAD
+        start = frame_end(batch, start)
+        yield batch[offset:start]
 
 
-def record_end(unit: memoryview, at: int) -> int:
-    """Return the end offset of the frame at offset `at` of a frame batch; raise `SleeveError` if it is truncated."""
-    end = at + RECORD_HEAD
-    if end <= len(unit):
-        end += _record_length(unit, at)[0]
-    if end > len(unit):
-        raise SleeveError(DropReason.UNIT_TRUNCATED)
+def frame_end(batch: memoryview, offset: int) -> int:
+    """Return the end offset of the frame at `offset` in a frame batch; raise `SleeveError` if it is truncated."""
+    end = offset + RECORD_HEAD
+    if end <= len(batch):
+        end += _record_length(batch, offset)[0]
+    if end > len(batch):
+        raise SleeveError(DropReason.BATCH_TRUNCATED)
     return end
 
 
-def missing_unit_bytes(unit: MissingUnit) -> int:
+def missing_batch_bytes(batch: MissingBatch) -> int:
     """Return the encoded size of the NACK entry for this frame batch."""
-    return _NACK_ITEM.size + _mask_bytes(unit)
+    return _NACK_ITEM.size + _mask_bytes(batch)
 
 
 def _flags(message: Probe | Echo) -> int:
@@ -288,25 +292,26 @@ def _unpack_address(packed: bytes, port: int) -> Address | None:
     return str(IPv6Address(packed)), port
 
 
-def _mask_bytes(unit: MissingUnit) -> int:
-    return -(-unit.missing.bit_length() // 8)
+def _mask_bytes(batch: MissingBatch) -> int:
+    return -(-batch.missing.bit_length() // 8)
 
 
-def _pack_missing_unit(unit: MissingUnit) -> bytes:
-    length = _mask_bytes(unit)
-    return _NACK_ITEM.pack(unit.counter, length) + unit.missing.to_bytes(length, "little")
+def _pack_missing_batch(batch: MissingBatch) -> bytes:
+    length = _mask_bytes(batch)
+    return _NACK_ITEM.pack(batch.counter, length) + batch.missing.to_bytes(length, "little")
 
 
-def _unpack_missing_units(body: bytes) -> list[MissingUnit]:
-    count, at = body[1], 2
+def _unpack_missing_batches(body: bytes) -> list[MissingBatch]:
+    count = body[1]
+    offset = 2
     if count > limits.MAX_NACK_ITEMS:
         raise SleeveError(DropReason.NACK_TOO_LONG)
-    units = []
+    batches = []
     for _ in range(count):
-        counter, length = _NACK_ITEM.unpack_from(body, at)
-        at += _NACK_ITEM.size
-        if length > limits.MAX_FRAGMENTS // 8 or at + length > len(body):
+        counter, length = _NACK_ITEM.unpack_from(body, offset)
+        offset += _NACK_ITEM.size
+        if length > limits.MAX_FRAGMENTS // 8 or offset + length > len(body):
             raise SleeveError(DropReason.NACK_BITMAP_TOO_LONG)
-        units.append(MissingUnit(counter, int.from_bytes(body[at : at + length], "little")))
-        at += length
-    return units
+        batches.append(MissingBatch(counter, int.from_bytes(body[offset : offset + length], "little")))
+        offset += length
+    return batches

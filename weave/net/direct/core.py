@@ -12,13 +12,13 @@ from math import inf
 from weave.addresses import IPNetwork
 from weave.errors import RemoteError
 from weave.names import PeerName
-from weave.net.crypt.probing import PROVEN, TunnelMonitor
+from weave.net.crypt.probing import VERIFIED, TunnelMonitor
 from weave.net.direct.probe import decode, encode
-from weave.net.vxlan_proof.probe import ANSWER, REQUEST, VxlanProbe
+from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VxlanProbe
 
 
 @dataclass(frozen=True, slots=True)
-class Send:
+class SendDirectProbe:
     """A request to send a probe over the direct path to a peer."""
 
     peer: PeerName
@@ -26,31 +26,35 @@ class Send:
     frame: bytes
 
 
-class DirectProof:
+class DirectProbeCore:
     """Owns the state of the direct path to each peer."""
 
-    def __init__(self, me: PeerName, network: IPNetwork, entropy: Callable[[int], bytes]) -> None:
+    def __init__(self, local_peer: PeerName, network: IPNetwork, entropy: Callable[[int], bytes]) -> None:
         """Start without peers. Probes are sent from the first to the last IP of `network`, the container IP range."""
         self.mtu = 0
         """MTU of the container network; large probes have this size."""
-        self._me, self._network, self._entropy = me, network, entropy
+        self._local_peer = local_peer
+        self._network = network
+        self._entropy = entropy
         self._monitors: dict[PeerName, TunnelMonitor] = {}
 
-    def set_peers(self, peers: Collection[PeerName], now: float) -> list[Send]:
+    def set_peers(self, peers: Collection[PeerName], now: float) -> list[SendDirectProbe]:
         """Set the peers to probe; return the probes that are due. A re-added peer must pass its probes again."""
         self._monitors = {name: self._monitors.get(name) or TunnelMonitor(now, self._entropy) for name in sorted(peers)}
         return self.tick(now)
 
-    def usable(self, now: float) -> frozenset[PeerName]:
+    def usable_peers(self, now: float) -> frozenset[PeerName]:
         """Return the peers whose direct path both ends have verified.
 
         One lost probe disables the path, because the fallback to VXLAN costs little.
         """
         return frozenset(
-            name for name, monitor in self._monitors.items() if monitor.is_usable(now) and not monitor.missed
+            name
+            for name, monitor in self._monitors.items()
+            if monitor.is_usable(now) and not monitor.consecutive_losses
         )
 
-    def why_not(self, peer: PeerName) -> str:
+    def unverified_reason(self, peer: PeerName) -> str:
         """Return why probes have not verified the direct (non-VXLAN) path to a peer."""
         monitor = self._monitors.get(peer)
         return (
@@ -58,11 +62,15 @@ class DirectProof:
             if monitor is None
             else (
                 monitor.reason
-                or ("the last probe was not answered" if monitor.missed else "the probes of that host do not arrive")
+                or (
+                    "the last probe was not answered"
+                    if monitor.consecutive_losses
+                    else "the probes of that host do not arrive"
+                )
             )
         )
 
-    def frame(self, frame: bytes, now: float) -> list[Send]:
+    def handle_frame(self, frame: bytes, now: float) -> list[SendDirectProbe]:
         """Reply to a received probe, or record a probe reply. Ignore other frames, and probes from unknown peers."""
         try:
             name, probe = decode(frame)
@@ -72,18 +80,18 @@ class DirectProof:
         if monitor is None:
             return []
         if probe.kind == ANSWER:
-            monitor.note_answer(probe.token, now, peer_proven=probe.proven)
+            monitor.note_answer(probe.token, now, peer_verified=probe.verified)
             return self._due_probes(name, monitor, now)
-        monitor.note_peer_probe(now, peer_proven=probe.proven)
+        monitor.note_peer_probe(now, peer_verified=probe.verified)
         answer = self._send(name, monitor, ANSWER, probe.token)
         return [answer, *self._due_probes(name, monitor, now)]
 
-    def unsent(self, send: Send, error: str) -> None:
+    def note_unsent(self, send: SendDirectProbe, error: str) -> None:
         """Record that a probe could not be sent."""
         if send.peer in self._monitors:
             self._monitors[send.peer].note_unsent(send.token, error)
 
-    def tick(self, now: float) -> list[Send]:
+    def tick(self, now: float) -> list[SendDirectProbe]:
         """Return the probes that are due."""
         return [
             send
@@ -96,12 +104,14 @@ class DirectProof:
         """Return the time at which `tick` must run next."""
         return min((monitor.deadline() for monitor in self._monitors.values()), default=inf)
 
-    def _due_probes(self, name: PeerName, monitor: TunnelMonitor, now: float) -> list[Send]:
+    def _due_probes(self, name: PeerName, monitor: TunnelMonitor, now: float) -> list[SendDirectProbe]:
         return [
-            self._send(name, monitor, REQUEST, request.token, self.mtu if request.large else 0)
+            self._send(name, monitor, REQUEST, request.token, self.mtu if request.is_large else 0)
             for request in monitor.tick(now)
         ]
 
-    def _send(self, name: PeerName, monitor: TunnelMonitor, kind: int, token: bytes, packet: int = 0) -> Send:
-        probe = VxlanProbe(kind, monitor.phase == PROVEN, token)
-        return Send(name, token, encode(probe, name, self._me, self._network, packet=packet))
+    def _send(
+        self, name: PeerName, monitor: TunnelMonitor, kind: int, token: bytes, packet: int = 0
+    ) -> SendDirectProbe:
+        probe = VxlanProbe(kind, monitor.phase == VERIFIED, token)
+        return SendDirectProbe(name, token, encode(probe, name, self._local_peer, self._network, packet=packet))

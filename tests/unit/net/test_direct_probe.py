@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from weave.addresses import mac_bytes
 from weave.names import PeerName
+from weave.net.direct.core import DirectProbeCore, SendDirectProbe
 from weave.net.direct.probe import decode, encode
-from weave.net.direct.proof import DirectProof, Send
-from weave.net.vxlan_proof.probe import REQUEST, VxlanProbe
+from weave.net.vxlan_probe.probe import REQUEST, VxlanProbe
 from weave.system.checksum import MOST, ones_complement_sum
 from weave.wire import WireError
 
@@ -34,15 +34,15 @@ class Hosts:
         self.now = 0.0
         self.passes: Passes = lambda _source, _frame: True
         dice = random.Random(1)
-        self.proofs = {name: DirectProof(name, NETWORKS[0], dice.randbytes) for name in (A, B)}
+        self.proofs = {name: DirectProbeCore(name, NETWORKS[0], dice.randbytes) for name in (A, B)}
         for name, proof in self.proofs.items():
             proof.mtu = MTU
             self.carry(name, proof.set_peers([OTHER[name]], self.now))
 
-    def carry(self, source: PeerName, sends: list[Send]) -> None:
+    def carry(self, source: PeerName, sends: list[SendDirectProbe]) -> None:
         for send in sends:
             if self.passes(source, send.frame):
-                self.carry(OTHER[source], self.proofs[OTHER[source]].frame(send.frame, self.now))
+                self.carry(OTHER[source], self.proofs[OTHER[source]].handle_frame(send.frame, self.now))
 
     def run(self, seconds: float) -> None:
         until = self.now + seconds
@@ -54,7 +54,7 @@ class Hosts:
 
     def using(self) -> set[PeerName]:
         """Return the hosts that send directly."""
-        return {name for name, proof in self.proofs.items() if proof.usable(self.now)}
+        return {name for name, proof in self.proofs.items() if proof.usable_peers(self.now)}
 
 
 def test_nothing_is_used_before_both_ends_have_proven_it() -> None:
@@ -82,7 +82,7 @@ def test_both_ends_stop_when_packets_are_lost_and_return(passes: Passes, says: s
     hosts.passes = passes
     hosts.run(FAILED_S * (2 if "large" in says else 1))
     assert hosts.using() == set()
-    assert says in hosts.proofs[A].why_not(B)
+    assert says in hosts.proofs[A].unverified_reason(B)
     hosts.passes = lambda _source, _frame: True
     hosts.run(RETURNED_S)
     assert hosts.using() == {A, B}
@@ -94,7 +94,7 @@ def test_both_ends_stop_within_seconds_and_return_after_a_short_interruption() -
     hosts.passes = lambda _source, _frame: False
     hosts.run(DOUBTED_S)
     assert hosts.using() == set()
-    assert "not answered" in hosts.proofs[A].why_not(B)
+    assert "not answered" in hosts.proofs[A].unverified_reason(B)
     hosts.passes = lambda _source, _frame: True
     hosts.run(PROVEN_S)
     assert hosts.using() == {A, B}
@@ -117,9 +117,9 @@ def test_removed_peer_must_be_verified_again() -> None:
     hosts = Hosts()
     hosts.run(PROVEN_S)
     hosts.proofs[A].set_peers([], hosts.now)
-    assert hosts.proofs[A].usable(hosts.now) == frozenset()
+    assert hosts.proofs[A].usable_peers(hosts.now) == frozenset()
     hosts.proofs[A].set_peers([B], hosts.now)
-    assert hosts.proofs[A].usable(hosts.now) == frozenset()
+    assert hosts.proofs[A].usable_peers(hosts.now) == frozenset()
 
 
 @pytest.mark.parametrize("network", NETWORKS, ids=str)
@@ -127,7 +127,7 @@ def test_removed_peer_must_be_verified_again() -> None:
 def test_probe_is_a_valid_ip_packet_of_the_requested_size(network: object, packet: int) -> None:
     assert network in NETWORKS
     known = next(item for item in NETWORKS if item == network)
-    probe = VxlanProbe(REQUEST, proven=True, token=b"12345678")
+    probe = VxlanProbe(REQUEST, verified=True, token=b"12345678")
     frame = encode(probe, B, A, known, packet=packet)
     assert decode(frame) == (A, probe)
     ip, header = frame[ETHERNET_BYTES:], IP_BYTES[known.version]
@@ -144,4 +144,4 @@ def test_any_frame_is_decoded_or_refused(frame: bytes) -> None:
     try:
         decode(frame)
     except WireError:
-        assert DirectProof(A, NETWORKS[0], random.Random(1).randbytes).frame(frame, 0.0) == []
+        assert DirectProbeCore(A, NETWORKS[0], random.Random(1).randbytes).handle_frame(frame, 0.0) == []

@@ -15,7 +15,7 @@ from struct import Struct
 from typing import TypeAlias
 
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_QUERY_BYTES, UDP_BURST
-from weave.dns.prebuilt import PrebuiltTable
+from weave.dns.prebuilt import NativeReplyCache
 from weave.system.datagrams import (
     IOVEC_BYTES,
     LENGTH_WORD,
@@ -24,7 +24,7 @@ from weave.system.datagrams import (
     NAME_BYTES,
     Mmsghdr,
     Msghdr,
-    memory,
+    allocate_pinned,
     recvmmsg,
     sendmmsg,
 )
@@ -39,20 +39,30 @@ _SCOPE = Struct("=I")
 _WORD_BYTES = 8
 
 
-class Bursts:
+class DatagramBatch:
     """Receives and sends the datagrams of one socket in batches of up to `UDP_BURST`."""
 
-    __slots__ = ("_address", "_family", "_names", "_names_at", "_prebuilt", "_queries", "_replies", "_sock", "_waiting")
+    __slots__ = (
+        "_address",
+        "_family",
+        "_names",
+        "_names_pointer",
+        "_queries",
+        "_replies",
+        "_reply_cache",
+        "_sock",
+        "_unsent",
+    )
 
-    def __init__(self, sock: socket.socket, prebuilt: PrebuiltTable | None = None) -> None:
+    def __init__(self, sock: socket.socket, reply_cache: NativeReplyCache | None = None) -> None:
         self._sock = sock
-        self._prebuilt = prebuilt
+        self._reply_cache = reply_cache
         self._family = sock.family
         self._address, name_bytes = (slice(4, 8), 16) if sock.family == socket.AF_INET else (slice(8, 24), 28)
-        self._names, self._names_at = memory(UDP_BURST * NAME_BYTES)
-        self._queries = _Messages(_QUERY_ROOM, self._names_at, name_bytes)
-        self._replies = _Messages(EDNS_UDP_BYTES, self._names_at, name_bytes)
-        self._waiting = 0
+        self._names, self._names_pointer = allocate_pinned(UDP_BURST * NAME_BYTES)
+        self._queries = _MessageVector(_QUERY_ROOM, self._names_pointer, name_bytes)
+        self._replies = _MessageVector(EDNS_UDP_BYTES, self._names_pointer, name_bytes)
+        self._unsent = 0
         """The number of replies that are not sent yet."""
 
     def receive(self, now: float = 0) -> Iterator[tuple[int, bytes, str]]:
@@ -60,49 +70,60 @@ class Bursts:
 
         Datagrams with a reply in the C cache are answered from that cache. Raise `OSError` if the socket fails.
         """
-        queries, descriptor = self._queries, self._sock.fileno()
-        if self._prebuilt is None:
-            count = recvmmsg(descriptor, queries.at, UDP_BURST, MSG_DONTWAIT, None)
+        queries = self._queries
+        descriptor = self._sock.fileno()
+        if self._reply_cache is None:
+            count = recvmmsg(descriptor, queries.pointer, UDP_BURST, MSG_DONTWAIT, None)
             places: Sequence[int] = range(count)
         else:
-            count, places = self._prebuilt.serve(descriptor, queries.at, self._replies.at, now)
-            self._waiting = max(0, count - len(places))
+            count, places = self._reply_cache.serve(descriptor, queries.pointer, self._replies.pointer, now)
+            self._unsent = max(0, count - len(places))
         if count < 0:
             error = ctypes.get_errno()
             if error in (EAGAIN, EINTR):
                 return
             raise OSError(error, os.strerror(error))
-        data, names, address, family = queries.data, self._names, self._address, self._family
-        for place in places:
-            length = queries.lengths[place]
-            at, name_at = place * _QUERY_ROOM, place * NAME_BYTES
+        data = queries.data
+        names = self._names
+        address = self._address
+        family = self._family
+        for slot in places:
+            length = queries.lengths[slot]
+            at = slot * _QUERY_ROOM
+            name_at = slot * NAME_BYTES
             name = names[name_at : name_at + NAME_BYTES]
-            yield place, bytes(data[at : at + length]), socket.inet_ntop(family, name[address])
+            yield slot, bytes(data[at : at + length]), socket.inet_ntop(family, name[address])
 
-    def reply(self, place: int, reply: bytes) -> None:
-        """Queue a reply to the datagram at index `place` of the received batch. `send` transmits the queued replies."""
-        replies, index = self._replies, self._waiting
-        at, length = index * EDNS_UDP_BYTES, len(reply)
+    def reply(self, slot: int, reply: bytes) -> None:
+        """Queue a reply to the datagram at index `slot` of the received batch. `send` transmits the queued replies."""
+        replies = self._replies
+        index = self._unsent
+        at = index * EDNS_UDP_BYTES
+        length = len(reply)
         replies.data[at : at + length] = reply
-        replies.rooms[index] = length
-        replies.names[index] = self._names_at + place * NAME_BYTES
-        self._waiting = index + 1
+        replies.capacities[index] = length
+        replies.names[index] = self._names_pointer + slot * NAME_BYTES
+        self._unsent = index + 1
 
     def send(self) -> int:
         """Send the queued replies without blocking; return the number of dropped replies."""
-        first, end, lost = 0, self._waiting, 0 if self._prebuilt is None else self._prebuilt.take_lost()
-        self._waiting = 0
+        first = 0
+        end = self._unsent
+        lost = 0 if self._reply_cache is None else self._reply_cache.take_unsent_count()
+        self._unsent = 0
         while first < end:
-            sent = sendmmsg(self._sock.fileno(), self._replies.at + first * MMSGHDR_BYTES, end - first, MSG_DONTWAIT)
+            sent = sendmmsg(
+                self._sock.fileno(), self._replies.pointer + first * MMSGHDR_BYTES, end - first, MSG_DONTWAIT
+            )
             if sent < 0:
                 sent = 1
                 lost += 1
             first += sent
         return lost
 
-    def source(self, place: int) -> Source:
-        """Return the source address and port of the datagram at index `place` of the received batch."""
-        name = self._names[place * NAME_BYTES : (place + 1) * NAME_BYTES]
+    def source(self, slot: int) -> Source:
+        """Return the source address and port of the datagram at index `slot` of the received batch."""
+        name = self._names[slot * NAME_BYTES : (slot + 1) * NAME_BYTES]
         if self._family == socket.AF_INET:
             port, address = _IPV4.unpack_from(name)
             return socket.inet_ntop(self._family, address), port
@@ -110,24 +131,25 @@ class Bursts:
         return socket.inet_ntop(self._family, address), port, flow, _SCOPE.unpack_from(name, _IPV6.size)[0]
 
 
-class _Messages:
+class _MessageVector:
     """An `mmsghdr` array for `recvmmsg` or `sendmmsg`, with one buffer of `size` bytes per datagram."""
 
-    __slots__ = ("at", "data", "lengths", "names", "rooms")
+    __slots__ = ("capacities", "data", "lengths", "names", "pointer")
 
-    def __init__(self, size: int, names_at: int, name_bytes: int) -> None:
-        self.data, data_at = memory(UDP_BURST * size)
-        vectors, vectors_at = memory(UDP_BURST * IOVEC_BYTES)
+    def __init__(self, size: int, names_pointer: int, name_bytes: int) -> None:
+        self.data, data_at = allocate_pinned(UDP_BURST * size)
+        vectors, vectors_at = allocate_pinned(UDP_BURST * IOVEC_BYTES)
         headers = (Mmsghdr * UDP_BURST)()
         places = vectors.cast("Q")[::2]
-        self.rooms = vectors.cast("Q")[1::2]
+        self.capacities = vectors.cast("Q")[1::2]
         """The buffer length of each message, in bytes."""
         for index in range(UDP_BURST):
-            places[index], self.rooms[index] = data_at + index * size, size
+            places[index] = data_at + index * size
+            self.capacities[index] = size
             headers[index].message = Msghdr(
-                names_at + index * NAME_BYTES, name_bytes, vectors_at + index * IOVEC_BYTES, 1, None, 0, 0
+                names_pointer + index * NAME_BYTES, name_bytes, vectors_at + index * IOVEC_BYTES, 1, None, 0, 0
             )
-        self.at = ctypes.addressof(headers)
+        self.pointer = ctypes.addressof(headers)
         words = memoryview(headers).cast("B")
         self.lengths = words.cast("I")[LENGTH_WORD :: MMSGHDR_BYTES // 4]
         """The received length of each message, in bytes."""

@@ -9,8 +9,8 @@ import pytest
 
 from weave.names import PeerName
 from weave.net.limits import VXLAN_GRACE_S
-from weave.net.vxlan_proof.probe import ANSWER, REQUEST, VxlanProbe, decode, encode
-from weave.net.vxlan_proof.proof import Emit, VxlanPath, VxlanProof
+from weave.net.vxlan_probe.core import SendVxlanProbe, VxlanPath, VxlanProbeCore
+from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VxlanProbe, decode, encode
 from weave.wire import WireError
 
 A, B = PeerName("02:00:00:00:00:0a"), PeerName("02:00:00:00:00:0b")
@@ -54,7 +54,7 @@ class Hosts:
         self.now = 0.0
         self.passes: Passes = everything
         dice = random.Random(1)
-        self.proofs = {name: VxlanProof(name, VNI, dice.randbytes) for name in (A, B)}
+        self.proofs = {name: VxlanProbeCore(name, VNI, dice.randbytes) for name in (A, B)}
         for name, proof in self.proofs.items():
             proof.mtu = MTU
             if doubted:
@@ -65,12 +65,12 @@ class Hosts:
         path = VxlanPath(ADDRESS[OTHER[name]], reachable)
         self.carry(name, self.proofs[name].set_paths({OTHER[name]: path}, self.now))
 
-    def carry(self, source: PeerName, emits: list[Emit]) -> None:
+    def carry(self, source: PeerName, emits: list[SendVxlanProbe]) -> None:
         for emit in emits:
             assert emit.address == ADDRESS[OTHER[source]]
             if self.passes(source, emit.datagram):
                 target = OTHER[source]
-                self.carry(target, self.proofs[target].frame(emit.datagram[VXLAN_BYTES:], self.now))
+                self.carry(target, self.proofs[target].handle_frame(emit.datagram[VXLAN_BYTES:], self.now))
 
     def run(self, seconds: float) -> None:
         until = self.now + seconds
@@ -93,7 +93,7 @@ def test_vxlan_is_used_immediately_and_stays_in_use() -> None:
 
 
 def test_local_stall_at_startup_extends_the_grace_period() -> None:
-    proof = VxlanProof(A, VNI, random.Random(1).randbytes)
+    proof = VxlanProbeCore(A, VNI, random.Random(1).randbytes)
     proof.set_paths({B: VxlanPath(ADDRESS[B], reachable=True)}, 0.0)
     for stalled_until in (20.0, 40.0, 60.0):
         proof.tick(stalled_until)
@@ -161,7 +161,7 @@ def test_restarted_router_gets_a_grace_period(*, is_missed: bool) -> None:
     if is_missed:
         hosts.set_paths(A, reachable=False)
         hosts.run(3.0)
-    proof = hosts.proofs[B] = VxlanProof(B, VNI, random.Random(2).randbytes)
+    proof = hosts.proofs[B] = VxlanProbeCore(B, VNI, random.Random(2).randbytes)
     proof.mtu = MTU
     hosts.passes = only_from_b  # which is too busy yet to read what comes
     hosts.set_paths(A)
@@ -212,16 +212,16 @@ def test_unlisted_peer_is_neither_probed_nor_answered() -> None:
     proof = hosts.proofs[A]
     assert proof.set_paths({}, hosts.now) == []
     assert (proof.deadline(), proof.broken) == (inf, {})
-    probe = encode(VxlanProbe(REQUEST, proven=True, token=b"t" * 8), A, B, vni=VNI)
-    assert proof.frame(probe[VXLAN_BYTES:], hosts.now) == []
+    probe = encode(VxlanProbe(REQUEST, verified=True, token=b"t" * 8), A, B, vni=VNI)
+    assert proof.handle_frame(probe[VXLAN_BYTES:], hosts.now) == []
     assert proof.refused == 1
 
 
 def test_with_many_peers_each_is_probed_less_often() -> None:
-    proof = VxlanProof(A, VNI, random.Random(1).randbytes)
+    proof = VxlanProbeCore(A, VNI, random.Random(1).randbytes)
     peers = [PeerName(f"02:00:00:00:01:{number:02x}") for number in range(80)]
     proof.set_paths({peer: VxlanPath(ADDRESS[B], reachable=True) for peer in peers}, 0.0)
-    assert {proof._peers[peer].monitor.pace for peer in peers} == {40.0}
+    assert {proof._peers[peer].monitor.interval_factor for peer in peers} == {40.0}
 
 
 def test_path_is_probed_immediately_when_the_control_connection_breaks() -> None:
@@ -236,7 +236,7 @@ def test_path_is_probed_immediately_when_the_control_connection_breaks() -> None
 
 
 def test_a_probe_travels_as_vxlan_does() -> None:
-    probe = VxlanProbe(ANSWER, proven=True, token=b"12345678")
+    probe = VxlanProbe(ANSWER, verified=True, token=b"12345678")
     data = encode(probe, B, A, vni=VNI, packet=MTU)
     assert data[:VXLAN_BYTES].hex() == "08000000001a8000"
     assert len(data) == VXLAN_BYTES + ETHERNET_BYTES + MTU

@@ -1,4 +1,4 @@
-"""Send and receive the reachability probes for unencrypted VXLAN: the I/O layer of `proof`.
+"""Send and receive the reachability probes for unencrypted VXLAN: the I/O layer of `core`.
 
 Probes are sent from an ordinary UDP socket, like packets of the VXLAN device: from any port to the VXLAN port. The
 kernel fragments large probes over IPv4, and rejects them over IPv6. Probes of peers arrive as frames addressed to the
@@ -19,40 +19,41 @@ from weave.names import PeerName
 from weave.net.crypt.probe_sockets import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
-from weave.net.vxlan_proof.probe import ETHERTYPE
-from weave.net.vxlan_proof.proof import Emit, VxlanPath, VxlanProof
+from weave.net.vxlan_probe.core import SendVxlanProbe, VxlanPath, VxlanProbeCore
+from weave.net.vxlan_probe.probe import ETHERTYPE
 
-PMTUDISC_DONT, PMTUDISC_DO = 0, 2
+PMTUDISC_DONT = 0
+PMTUDISC_DO = 2
 """The path MTU discovery modes: fragment oversized datagrams (DF bit clear), or reject them."""
 MAX_FRAME = 65535
 BURST = 64
 """The number of frames that are read before yielding to other tasks."""
 
 
-class VxlanProver:
-    """Owns the VXLAN probe sockets of one network namespace, and the state machine (`VxlanProof`) that uses them."""
+class VxlanProber:
+    """Owns the VXLAN probe sockets of one namespace, and the state machine (`VxlanProbeCore`) that uses them."""
 
     def __init__(
-        self, config: DatapathConfig, proof: VxlanProof, inbox: socket.socket, outlets: Mapping[int, socket.socket]
+        self, config: DatapathConfig, proof: VxlanProbeCore, inbox: socket.socket, outlets: Mapping[int, socket.socket]
     ) -> None:
         self.on_changed = Hook[[]]()
         """Called when the set of peers that VXLAN reaches changes."""
         self._config = config
-        self._proof = proof
-        self._inbox = inbox
-        self._outlets = outlets
+        self._core = proof
+        self._open_receiver = inbox
+        self._senders = outlets
         self._reported: frozenset[PeerName] = frozenset()
         """The unreachable peers at the last call of `on_changed`."""
         self._timer = Timer(proof.deadline)
 
     @classmethod
     @asynccontextmanager
-    async def open(cls, config: DatapathConfig, *, netns: int | None = None) -> AsyncIterator["VxlanProver"]:
+    async def open(cls, config: DatapathConfig, *, netns: int | None = None) -> AsyncIterator["VxlanProber"]:
         """Open the VXLAN probe sockets in the network namespace `netns` (None: the namespace of this process)."""
-        proof = VxlanProof(config.peer, config.vni, secrets.token_bytes)
+        proof = VxlanProbeCore(config.peer, config.vni, secrets.token_bytes)
         with ExitStack() as stack:
             try:
-                inbox = stack.enter_context(run_in_netns(netns, _inbox))
+                inbox = stack.enter_context(run_in_netns(netns, _open_receiver))
                 outlets = {4: stack.enter_context(run_in_netns(netns, lambda: _sender(socket.AF_INET)))}
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot open the sockets that probe VXLAN: {exc.strerror}") from exc
@@ -62,21 +63,23 @@ class VxlanProver:
 
     def mark_broken(self, peers: Collection[PeerName]) -> None:
         """Mark the paths to these peers as broken until probes succeed. Call this before `set_paths`."""
-        self._proof.mark_broken(peers)
+        self._core.mark_broken(peers)
 
     def set_paths(self, paths: Mapping[PeerName, VxlanPath], mtu: int) -> None:
         """Set the VXLAN path to probe for each peer, and the probe size `mtu`.
 
         The firewall must already accept VXLAN packets on these paths.
         """
-        self._proof.mtu = mtu
-        self._apply(self._proof.set_paths(paths, trio.current_time()))
+        self._core.mtu = mtu
+        self._apply(self._core.set_paths(paths, trio.current_time()))
 
-    doubt, want = mark_broken, set_paths  # the names in earlier releases
+    # The names in earlier releases.
+    doubt = mark_broken
+    want = set_paths
 
     def broken(self) -> Mapping[PeerName, str]:
         """Return the peers that are unreachable over VXLAN, each with the reason."""
-        return self._proof.broken
+        return self._core.broken
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Probe the VXLAN paths to the peers, and answer the peers' probes, until cancelled."""
@@ -85,39 +88,39 @@ class VxlanProver:
             nursery.start_soon(self._receive)
             while True:
                 await self._timer.wait()
-                self._apply(self._proof.tick(trio.current_time()))
+                self._apply(self._core.tick(trio.current_time()))
 
     async def _receive(self) -> None:
         while True:
-            await trio.lowlevel.wait_readable(self._inbox)
+            await trio.lowlevel.wait_readable(self._open_receiver)
             for _ in range(BURST):
                 try:
-                    frame, source = self._inbox.recvfrom(MAX_FRAME)
+                    frame, source = self._open_receiver.recvfrom(MAX_FRAME)
                 except BlockingIOError:
                     break
                 except OSError:
                     continue  # an error of a device that went down
                 if source[0] == self._config.bridge and source[2] == socket.PACKET_HOST:
-                    self._apply(self._proof.frame(frame, trio.current_time()))
+                    self._apply(self._core.handle_frame(frame, trio.current_time()))
 
-    def _apply(self, emits: Sequence[Emit]) -> None:
-        self._send(emits)
-        if self._proof.broken.keys() != self._reported:
-            self._reported = frozenset(self._proof.broken)
+    def _apply(self, probes: Sequence[SendVxlanProbe]) -> None:
+        self._send(probes)
+        if self._core.broken.keys() != self._reported:
+            self._reported = frozenset(self._core.broken)
             self.on_changed()
 
-    def _send(self, emits: Sequence[Emit]) -> None:
-        for emit in emits:
+    def _send(self, probes: Sequence[SendVxlanProbe]) -> None:
+        for emit in probes:
             try:
-                self._outlets[emit.address.version].sendto(emit.datagram, (str(emit.address), self._config.port))
+                self._senders[emit.address.version].sendto(emit.datagram, (str(emit.address), self._config.port))
             except KeyError:
-                self._proof.unsent(emit, f"this host has no IPv{emit.address.version}")
+                self._core.note_unsent(emit, f"this host has no IPv{emit.address.version}")
             except OSError as exc:
-                self._proof.unsent(emit, f"cannot send VXLAN to {emit.address}: {exc.strerror}")
+                self._core.note_unsent(emit, f"cannot send VXLAN to {emit.address}: {exc.strerror}")
         self._timer.update()
 
 
-def _inbox() -> socket.socket:
+def _open_receiver() -> socket.socket:
     """Return a socket that receives probes on every device. The caller must check the ingress device."""
     return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.htons(ETHERTYPE))
 

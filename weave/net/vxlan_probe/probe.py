@@ -19,12 +19,14 @@ from weave.names import PeerName
 from weave.wire import WireError
 
 ETHERTYPE = 0x88B5
-REQUEST, ANSWER = 1, 2
-PROVEN = 1
+REQUEST = 1
+ANSWER = 2
+VERIFIED = 1
 _HEAD = Struct(">B3xI 6s6sH BB8s")
 _FRAME = Struct(">6s6sH BB8s")
 _VNI_PRESENT = 8
-_ETHERNET_BYTES, _VXLAN_BYTES = 14, 8
+_ETHERNET_BYTES = 14
+_VXLAN_BYTES = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +34,7 @@ class VxlanProbe:
     """A VXLAN reachability probe or a probe reply."""
 
     kind: int
-    proven: bool
+    verified: bool
     token: bytes
 
 
@@ -45,7 +47,7 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, *, vni: int, p
         mac_bytes(source),
         ETHERTYPE,
         probe.kind,
-        PROVEN if probe.proven else 0,
+        VERIFIED if probe.verified else 0,
         probe.token,
     )
     return data.ljust(_VXLAN_BYTES + _ETHERNET_BYTES + packet, b"\0")
@@ -58,4 +60,4 @@ def decode(frame: bytes) -> tuple[PeerName, VxlanProbe]:
     _, source, ethertype, kind, flags, token = _FRAME.unpack_from(frame)
     if ethertype != ETHERTYPE or kind not in (REQUEST, ANSWER):
         raise WireError(f"invalid VXLAN probe: unexpected EtherType {ethertype:#06x} or kind {kind}")
-    return PeerName(source.hex(":")), VxlanProbe(kind, bool(flags & PROVEN), token)
+    return PeerName(source.hex(":")), VxlanProbe(kind, bool(flags & VERIFIED), token)

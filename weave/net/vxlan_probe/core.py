@@ -14,13 +14,13 @@ from weave.addresses import IPAddress
 from weave.errors import RemoteError
 from weave.names import PeerName
 from weave.net.crypt.limits import STALLED_S
-from weave.net.crypt.probing import FAILED, PROVEN, TunnelMonitor
+from weave.net.crypt.probing import FAILED, VERIFIED, TunnelMonitor
 from weave.net.limits import VXLAN_GRACE_S, VXLAN_PEERS_AT_FULL_PACE, VXLAN_SLOT_S
-from weave.net.vxlan_proof.probe import ANSWER, REQUEST, VxlanProbe, decode, encode
+from weave.net.vxlan_probe.probe import ANSWER, REQUEST, VxlanProbe, decode, encode
 
 
 @dataclass(frozen=True, slots=True)
-class Emit:
+class SendVxlanProbe:
     """An effect that asks the I/O layer to send a probe datagram to a peer's VXLAN port."""
 
     peer: PeerName
@@ -47,7 +47,8 @@ VxlanWay = VxlanPath  # the name in earlier releases
 
 class _Peer:
     def __init__(self, path: VxlanPath, monitor: TunnelMonitor, grace_from: float) -> None:
-        self.path, self.monitor = path, monitor
+        self.path = path
+        self.monitor = monitor
         self.grace_from = grace_from
         """The start of the grace period in which unproven VXLAN is used; infinity once that period is over."""
 
@@ -60,17 +61,19 @@ class _Peer:
         return min(self.monitor.deadline(), self.grace_until)
 
 
-class VxlanProof:
+class VxlanProbeCore:
     """Tracks the state of the VXLAN path to each peer."""
 
-    def __init__(self, me: PeerName, vni: int, entropy: Callable[[int], bytes]) -> None:
+    def __init__(self, local_peer: PeerName, vni: int, entropy: Callable[[int], bytes]) -> None:
         self.refused = 0
         """Number of received frames that were not a probe of a known peer."""
         self.mtu = 0
         """MTU of the container network; large probes have this size."""
         self.broken: dict[PeerName, str] = {}
         """The peers that VXLAN does not reach, each with the reason."""
-        self._me, self._vni, self._entropy = me, vni, entropy
+        self._local_peer = local_peer
+        self._vni = vni
+        self._entropy = entropy
         self._peers: dict[PeerName, _Peer] = {}
         self._due: dict[PeerName, float] = {}
         """The deadline of each peer, cached because the earliest deadline is needed after every frame."""
@@ -79,7 +82,7 @@ class VxlanProof:
         """Mark the paths to these peers as broken until probes succeed. Call this before `set_paths`."""
         self.broken |= dict.fromkeys(peers, "VXLAN did not reach the peer before this router restarted")
 
-    def set_paths(self, paths: Mapping[PeerName, VxlanPath], now: float) -> list[Emit]:
+    def set_paths(self, paths: Mapping[PeerName, VxlanPath], now: float) -> list[SendVxlanProbe]:
         """Set the peers whose VXLAN paths are probed, and discard the probe state of all other peers."""
         for name in self._peers.keys() - paths.keys():
             del self._peers[name], self._due[name]
@@ -94,13 +97,14 @@ class VxlanProof:
                 peer.monitor.retry(now)
             elif peer.path.connected and not path.connected:
                 peer.monitor.probe_soon(now)
-            peer.path, peer.monitor.pace = path, pace
+            peer.path = path
+            peer.monitor.interval_factor = pace
             peer.monitor.note_delay(path.slow_s)
             peer.monitor.suspend(now, suspended=not path.reachable)
             self._due[name] = peer.deadline()
         return self.tick(now)
 
-    def frame(self, frame: bytes, now: float) -> list[Emit]:
+    def handle_frame(self, frame: bytes, now: float) -> list[SendVxlanProbe]:
         """Process a received frame: answer a probe request, or record a probe reply.
 
         A frame that is not a probe, or that comes from an unknown peer, only increments `refused`.
@@ -115,18 +119,18 @@ class VxlanProof:
             self.refused += 1
             return []
         if probe.kind == ANSWER:
-            peer.monitor.note_answer(probe.token, now, peer_proven=probe.proven)
+            peer.monitor.note_answer(probe.token, now, peer_verified=probe.verified)
             return self._update(name, peer, now)
-        peer.monitor.note_peer_probe(now, peer_proven=probe.proven)
-        answer = self._emit(name, peer, VxlanProbe(ANSWER, peer.monitor.phase == PROVEN, probe.token))
+        peer.monitor.note_peer_probe(now, peer_verified=probe.verified)
+        answer = self._build_probe(name, peer, VxlanProbe(ANSWER, peer.monitor.phase == VERIFIED, probe.token))
         return [answer, *self._update(name, peer, now)]
 
-    def unsent(self, emit: Emit, error: str) -> None:
+    def note_unsent(self, probe: SendVxlanProbe, error: str) -> None:
         """Record that a probe could not be sent."""
-        if emit.peer in self._peers:
-            self._peers[emit.peer].monitor.note_unsent(emit.token, error)
+        if probe.peer in self._peers:
+            self._peers[probe.peer].monitor.note_unsent(probe.token, error)
 
-    def tick(self, now: float) -> list[Emit]:
+    def tick(self, now: float) -> list[SendVxlanProbe]:
         """Return the probes that are due."""
         overdue = sorted(name for name, at in self._due.items() if at <= now)
         late_s = now - min((self._due[name] for name in overdue), default=now)
@@ -141,7 +145,7 @@ class VxlanProof:
         """Return the time at which `tick` must run next."""
         return min(self._due.values(), default=inf)
 
-    def _update(self, name: PeerName, peer: _Peer, now: float) -> list[Emit]:
+    def _update(self, name: PeerName, peer: _Peer, now: float) -> list[SendVxlanProbe]:
         requests = peer.monitor.tick(now)
         if peer.monitor.is_usable(now):
             self.broken.pop(name, None)
@@ -155,14 +159,16 @@ class VxlanProof:
                 peer.grace_from = now  # the peer's router may have restarted, and must prove the path again
         self._due[name] = peer.deadline()
         return [
-            self._emit(
+            self._build_probe(
                 name,
                 peer,
-                VxlanProbe(REQUEST, peer.monitor.phase == PROVEN, request.token),
-                self.mtu if request.large else 0,
+                VxlanProbe(REQUEST, peer.monitor.phase == VERIFIED, request.token),
+                self.mtu if request.is_large else 0,
             )
             for request in requests
         ]
 
-    def _emit(self, name: PeerName, peer: _Peer, probe: VxlanProbe, packet: int = 0) -> Emit:
-        return Emit(name, probe.token, encode(probe, name, self._me, vni=self._vni, packet=packet), peer.path.address)
+    def _build_probe(self, name: PeerName, peer: _Peer, probe: VxlanProbe, packet: int = 0) -> SendVxlanProbe:
+        return SendVxlanProbe(
+            name, probe.token, encode(probe, name, self._local_peer, vni=self._vni, packet=packet), peer.path.address
+        )

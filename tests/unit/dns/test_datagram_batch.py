@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from weave.dns.bursts import Bursts
+from weave.dns.datagram_batch import DatagramBatch
 from weave.dns.limits import MAX_QUERY_BYTES, UDP_BURST
 
 
@@ -26,7 +26,7 @@ def client_of(server):
 
 
 def test_each_client_gets_the_replies_to_what_it_asked(server):
-    bursts = Bursts(server)
+    bursts = DatagramBatch(server)
     with client_of(server) as one, client_of(server) as other:
         for number in range(UDP_BURST):
             (one, other)[number % 2].send(b"query %d" % number)
@@ -39,7 +39,7 @@ def test_each_client_gets_the_replies_to_what_it_asked(server):
 
 
 def test_a_datagram_that_gets_no_reply_now_can_be_answered_later(server):
-    bursts = Bursts(server)
+    bursts = DatagramBatch(server)
     with client_of(server) as one, client_of(server) as other, client_of(server) as third:
         for sock in (one, other, third):
             sock.send(b"?")
@@ -55,11 +55,11 @@ def test_a_datagram_that_gets_no_reply_now_can_be_answered_later(server):
 def test_a_datagram_over_the_limit_is_seen_as_such(server):
     with client_of(server) as client:
         client.send(bytes(MAX_QUERY_BYTES + 1000))
-        assert [len(data) for _, data, _ in Bursts(server).receive()] == [MAX_QUERY_BYTES + 1]
+        assert [len(data) for _, data, _ in DatagramBatch(server).receive()] == [MAX_QUERY_BYTES + 1]
 
 
 def test_nothing_has_arrived(server):
-    assert list(Bursts(server).receive()) == []
+    assert list(DatagramBatch(server).receive()) == []
 
 
 def test_a_reply_that_cannot_be_sent_does_not_stop_the_others():
@@ -67,7 +67,7 @@ def test_a_reply_that_cannot_be_sent_does_not_stop_the_others():
         server.bind(("127.0.0.1", 0))
         client.bind(("127.0.0.1", 0))
         client.settimeout(5)
-        bursts = Bursts(server)
+        bursts = DatagramBatch(server)
         for data in (b"one", b"two", b"three"):
             client.sendto(data, server.getsockname())
         for place, data, _ in bursts.receive():
@@ -80,7 +80,7 @@ def test_a_reply_that_cannot_be_sent_does_not_stop_the_others():
 
 def test_a_closed_socket_is_an_error():
     sock = socket.socket(type=socket.SOCK_DGRAM)
-    bursts = Bursts(sock)
+    bursts = DatagramBatch(sock)
     sock.close()
     with pytest.raises(OSError, match="Bad file descriptor") as caught:
         list(bursts.receive())
