@@ -5,12 +5,13 @@ that belong to a removed backend, and SOCK_DESTROY closes them. Their processes 
 for a timeout. Source: linux/netfilter/nfnetlink_conntrack.h, linux/inet_diag.h.
 """
 
-import socket
+from collections.abc import Mapping
 from struct import Struct
 from typing import NamedTuple
 
 from weave.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, attribute, nested, read_attributes
+from weave.netlink.constants import AF_INET, AF_INET6
 from weave.netlink.nftables import GENERIC
 
 NFNL_SUBSYS_CTNETLINK = 1
@@ -24,6 +25,7 @@ CTA_ID = 12
 CTA_STATUS_MASK = 26
 CTA_TUPLE_IP = 1
 CTA_TUPLE_PROTO = 2
+CTA_TUPLE_ZONE = 3
 CTA_IP_V4_SRC = 1
 CTA_IP_V4_DST = 2
 CTA_IP_V6_SRC = 3
@@ -33,16 +35,19 @@ CTA_PROTO_SRC_PORT = 2
 CTA_PROTO_DST_PORT = 3
 CTA_PROTOINFO = 4
 CTA_TIMEOUT = 7
+CTA_ZONE = 18
 CTA_PROTOINFO_TCP = 1
 CTA_PROTOINFO_TCP_STATE = 1
 CTA_PROTOINFO_TCP_FLAGS_ORIGINAL = 4
 CTA_PROTOINFO_TCP_FLAGS_REPLY = 5
+IPPROTO_TCP = 6
+IPPROTO_UDP = 17
+IPPROTO_SCTP = 132
 TCP_CONNTRACK_ESTABLISHED = 3
 TCP_BE_LIBERAL = 0x08
 TCP_DATA_UNACKNOWLEDGED = 0x10
 TCP_MAXACK_SET = 0x20
 IPS_SEEN_REPLY = 1 << 1
-IPS_SRC_NAT = 1 << 4
 IPS_DST_NAT = 1 << 5
 NETLINK_SOCK_DIAG = 4
 SOCK_DESTROY = 21
@@ -56,7 +61,7 @@ FiveTuple = tuple[bytes, bytes, int, int, int]
 
 
 class NatEntry(NamedTuple):
-    """A connection with DNAT."""
+    """A conntrack entry: the endpoints of a connection before and after NAT. Without ports, the ports are 0."""
 
     protocol: int
     client: IPAddress
@@ -67,52 +72,29 @@ class NatEntry(NamedTuple):
     server: IPAddress
     """The destination after DNAT."""
     server_port: int
-    has_seen_reply: bool
-    original_tuple: bytes
-    """The original tuple, which identifies the conntrack entry."""
-    entry_id: bytes = b""
-    """Distinguishes the entry from a later entry with the same tuple, such as that of a retransmitted SYN."""
-
-
-class SnatEntry(NamedTuple):
-    """A connection with SNAT."""
-
-    client: IPAddress
     source: IPAddress
     """The source after SNAT."""
-    server: IPAddress
-    original_tuple: bytes
-    """The original tuple, which identifies the conntrack entry."""
+    source_port: int
+    has_seen_reply: bool
+    has_zone: bool = False
+    """Whether the entry is in a conntrack zone other than the default zone."""
+    key: bytes = b""
+    """The attributes that identify the entry. They exclude a later entry with the same tuple, as for a repeated SYN."""
+
+    @property
+    def is_dnat(self) -> bool:
+        """Return whether NAT changes the destination's address or port."""
+        return self.server != self.address or self.server_port != self.port
+
+    @property
+    def is_answered_tcp(self) -> bool:
+        """Return whether this is a TCP connection that its server has answered, which cannot move to another server."""
+        return self.has_seen_reply and self.protocol == IPPROTO_TCP
 
 
-def dump_snat_entries() -> Message:
-    """Request all conntrack entries with SNAT; older kernels list all connections."""
-    return _dump(IPS_SRC_NAT)
-
-
-def read_snat_entry(body: bytes) -> SnatEntry | None:
-    """Decode one reply to `dump_snat_entries`; None for a connection without NAT."""
-    attributes = read_attributes(body, GENERIC.size)
-    original = attributes.get(CTA_TUPLE_ORIG, b"")
-    _, client, _, _, _ = _read_tuple(original)
-    _, server, _, source, _ = _read_tuple(attributes.get(CTA_TUPLE_REPLY, b""))
-    if client is None or server is None or source is None or source == client:
-        return None
-    return SnatEntry(client, source, server, original)
-
-
-def dump_dnat_entries() -> Message:
+def dump_dnat() -> Message:
     """Request all conntrack entries with DNAT; older kernels list all connections."""
-    return _dump(IPS_DST_NAT)
-
-
-def dump_all() -> Message:
-    """Request all connections."""
-    return Message(_kind(IPCTNL_MSG_CT_GET), 0, GENERIC.pack(0, 0, 0))
-
-
-def _dump(kind: int) -> Message:
-    status = kind.to_bytes(4)
+    status = IPS_DST_NAT.to_bytes(4)
     return Message(
         _kind(IPCTNL_MSG_CT_GET),
         0,
@@ -120,21 +102,22 @@ def _dump(kind: int) -> Message:
     )
 
 
-def read_dnat_entry(body: bytes) -> NatEntry | None:
-    """Decode one reply to `dump_dnat_entries`; None for a connection without ports or without NAT."""
-    entry = read_connection(body)
-    return None if entry is None or entry.server == entry.address else entry
+def dump_all() -> Message:
+    """Request all conntrack entries."""
+    return Message(_kind(IPCTNL_MSG_CT_GET), 0, GENERIC.pack(0, 0, 0))
 
 
-def read_connection(body: bytes) -> NatEntry | None:
-    """Read a conntrack entry, with or without DNAT; None for a connection without ports."""
+def read_entry(body: bytes) -> NatEntry | None:
+    """Decode a conntrack entry; None if it lacks an address."""
     attributes = read_attributes(body, GENERIC.size)
-    original = attributes.get(CTA_TUPLE_ORIG, b"")
+    packed_original = attributes.get(CTA_TUPLE_ORIG, b"")
+    original = read_attributes(packed_original)
     protocol, client, client_port, address, port = _read_tuple(original)
-    _, server, server_port, _, _ = _read_tuple(attributes.get(CTA_TUPLE_REPLY, b""))
-    if client is None or address is None or server is None or not port:
+    _, server, server_port, source, source_port = _read_tuple(read_attributes(attributes.get(CTA_TUPLE_REPLY, b"")))
+    if client is None or address is None or server is None or source is None:
         return None
     status = int.from_bytes(attributes.get(CTA_STATUS, b""))
+    identifiers = [attribute(kind, attributes[kind]) for kind in (CTA_ZONE, CTA_ID) if kind in attributes]
     return NatEntry(
         protocol,
         client,
@@ -143,23 +126,19 @@ def read_connection(body: bytes) -> NatEntry | None:
         port,
         server,
         server_port,
-        bool(status & IPS_SEEN_REPLY),
-        original,
-        attributes.get(CTA_ID, b""),
+        source,
+        source_port,
+        has_seen_reply=bool(status & IPS_SEEN_REPLY),
+        has_zone=CTA_ZONE in attributes or CTA_TUPLE_ZONE in original,
+        key=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
     )
 
 
-def delete_entry(connection: NatEntry | SnatEntry) -> Message:
+def delete_entry(entry: NatEntry) -> Message:
     """Delete a conntrack entry, so that the next packet of the connection passes the NAT rules again."""
-    family = socket.AF_INET if connection.client.version == 4 else socket.AF_INET6
-    entry_id = connection.entry_id if isinstance(connection, NatEntry) else b""
-    return Message(
-        _kind(IPCTNL_MSG_CT_DELETE),
-        0,
-        GENERIC.pack(family, 0, 0)
-        + nested(CTA_TUPLE_ORIG, connection.original_tuple)
-        + (attribute(CTA_ID, entry_id) if entry_id else b""),
-    )
+    assert entry.key, "without attributes, the kernel would flush the whole table"
+    family = AF_INET if entry.client.version == 4 else AF_INET6
+    return Message(_kind(IPCTNL_MSG_CT_DELETE), 0, GENERIC.pack(family, 0, 0) + entry.key)
 
 
 def get_entry(connection: FiveTuple) -> Message:
@@ -202,9 +181,7 @@ def set_timeout(connection: FiveTuple, seconds: int) -> Message:
 def _for_entry(message: int, connection: FiveTuple, changes: bytes = b"") -> Message:
     source, destination, protocol, source_port, destination_port = connection
     family, source_kind, destination_kind = (
-        (socket.AF_INET, CTA_IP_V4_SRC, CTA_IP_V4_DST)
-        if len(source) == 4
-        else (socket.AF_INET6, CTA_IP_V6_SRC, CTA_IP_V6_DST)
+        (AF_INET, CTA_IP_V4_SRC, CTA_IP_V4_DST) if len(source) == 4 else (AF_INET6, CTA_IP_V6_SRC, CTA_IP_V6_DST)
     )
     return Message(
         _kind(message),
@@ -229,7 +206,7 @@ def destroy_socket(connection: NatEntry) -> Message:
 
     Send this message on a `NETLINK_SOCK_DIAG` socket.
     """
-    family = socket.AF_INET if connection.client.version == 4 else socket.AF_INET6
+    family = AF_INET if connection.client.version == 4 else AF_INET6
     return Message(
         SOCK_DESTROY,
         0,
@@ -248,9 +225,8 @@ def destroy_socket(connection: NatEntry) -> Message:
     )
 
 
-def _read_tuple(data: bytes) -> tuple[int, IPAddress | None, int, IPAddress | None, int]:
+def _read_tuple(parts: Mapping[int, bytes]) -> tuple[int, IPAddress | None, int, IPAddress | None, int]:
     """Decode a conntrack tuple: protocol, source address and port, destination address and port."""
-    parts = read_attributes(data)
     ip, protocol = (read_attributes(parts.get(kind, b"")) for kind in (CTA_TUPLE_IP, CTA_TUPLE_PROTO))
     source = ip.get(CTA_IP_V4_SRC) or ip.get(CTA_IP_V6_SRC)
     destination = ip.get(CTA_IP_V4_DST) or ip.get(CTA_IP_V6_DST)

@@ -7,6 +7,7 @@ The caller describes its tables with a pure function (`weave.nft.table`), and st
 After a change of the desired state, call `trigger`, or await `apply` to get the result. Each pass is one transaction
 for all tables, so no packet sees a partly applied change. A failed pass is retried and reported by the `Reconciler`.
 When another program changes a table, the kernel's notification starts a repair; nothing is polled.
+After each load of a NAT table, the conntrack entries that disagree with the table are deleted (`conntrack`).
 """
 
 import logging
@@ -21,6 +22,7 @@ from weave.logs import fields
 from weave.netlink.codec import KernelReply, MalformedNetlink, Message
 from weave.netlink.connection import NetlinkFailure
 from weave.netlink.nftables import STALE, changed_set, changed_table
+from weave.nft.conntrack import ConntrackCleaner
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, host_nftables
 from weave.nft.presence import FAMILIES
@@ -58,13 +60,14 @@ class ManagedTable:
         advice: str = ADVICE,
         debounce_s: float = 0.0,
         kernel: Nftables | None = None,
+        conntrack: ConntrackCleaner | None = None,
     ) -> None:
         """Set up the management of these nftables tables. The kernel is not changed until `run` or `apply`.
 
         `tables` names all managed tables. The callback `desired` returns the tables that should exist; a managed table
         that the callback omits is deleted. While `desired` returns None, the tables of the previous router process are
         left unchanged. `name`, `impact` and `debounce_s` are passed to the `Reconciler`. `advice` is appended to the
-        error message if a load fails.
+        error message if a load fails. `conntrack` is run with the tables, and triggered after each load.
         """
         self.reconciler = Reconciler(name, self._reconcile, impact=impact, debounce_s=debounce_s)
         self.on_applied = Hook[[]]()
@@ -73,6 +76,7 @@ class ManagedTable:
         """Called when another program has changed a table, before the repair."""
         self.on_diverged = Hook[[]]()
         """Called as soon as the kernel may lack the desired state: after a foreign change, or after a failed load."""
+        self._conntrack = conntrack
         self._restored_first: list[Callable[[], Awaitable[None]]] = []
         self.changes = 0
         """The number of transactions so far."""
@@ -85,6 +89,8 @@ class ManagedTable:
         self._drifted: set[TableName] = set()
         self._dynamic: set[tuple[TableName, str | None]] = set()
         self._must_verify = False
+        self._has_updates = False
+        """Whether `update_elements` has written elements since the last pass began."""
         self._replay: list[Sequence[Message]] | None = None
         """During a pass, the netlink updates that are newer than the description that the pass loads."""
 
@@ -126,6 +132,8 @@ class ManagedTable:
         with self.watching():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.kernel.dispatch)
+                if self._conntrack is not None:
+                    nursery.start_soon(self._conntrack.run)
                 await self.reconciler.run(task_status)
 
     def update_elements(self, transaction: Sequence[Message]) -> None:
@@ -136,6 +144,7 @@ class ManagedTable:
         add elements that the next reconcile would add anyway. If the table is missing or has an unexpected structure,
         the reconciler reloads it.
         """
+        self._has_updates = True
         if self._replay is not None:
             self._replay.append(transaction)
         try:
@@ -192,9 +201,10 @@ class ManagedTable:
         }
         with self.kernel.connected():
             damaged = self._take_drifted(desired)
+            self._has_updates = False
             loaded = self._loaded
-            self._loaded = {}
-            self._replay = []  # unknown, should this pass fail or be cancelled
+            self._loaded = {}  # unknown, should this pass fail or be cancelled
+            self._replay = []
             try:
                 is_reloaded = await self._load(desired, loaded, damaged)
             except BaseException:
@@ -212,7 +222,7 @@ class ManagedTable:
     def _take_drifted(self, desired: Desired) -> set[TableName]:
         """Report and return the tables that another program has changed since the last reconcile."""
         if self._must_verify:
-            self._drifted |= {name for name, table in self._loaded.items() if not self._is_intact(name, table, desired)}
+            self._verify(desired)
         damaged = self._drifted
         self._drifted = set()
         self._must_verify = False
@@ -222,22 +232,31 @@ class ManagedTable:
                 self.on_damaged(name)
         return damaged
 
-    def _is_intact(self, name: TableName, loaded: Table | None, desired: Desired) -> bool:
-        """Return whether a table in the kernel has the expected structure and set sizes."""
-        actual = self.kernel.table_schema(name)
-        if loaded is None or actual is None or not actual.matches(loaded):
-            return loaded is None and actual is None
-        current = {
-            nft_set.name: nft_set
-            for nft_set in (desired[name] or loaded).sets
-            if nft_set.update_method is UpdateMethod.NETLINK
-        }
+    def _verify(self, desired: Desired) -> None:
+        """Compare the kernel's tables with the loaded ones, because notifications may have been lost."""
+        for name, loaded in list(self._loaded.items()):
+            actual = self.kernel.table_schema(name)
+            if loaded is None and actual is None:
+                continue
+            if loaded is None or actual is None or not actual.matches(loaded):
+                self._drifted.add(name)
+            elif self._has_set_sizes(loaded, desired[name] or loaded):
+                continue
+            elif desired[name] == loaded and not self._has_updates:
+                self._drifted.add(name)
+            else:  # this process may have caused the difference, so refill the sets without a warning
+                del self._loaded[name]
+
+    def _has_set_sizes(self, loaded: Table, desired: Table) -> bool:
+        """Return whether the sets of a table in the kernel have the expected number of elements."""
+        updated = {nft_set.name: nft_set for nft_set in desired.sets if nft_set.update_method is UpdateMethod.NETLINK}
         for nft_set in loaded.sets:
-            if nft_set.update_method is not UpdateMethod.DYNAMIC:
-                actual_count = len(self.kernel.keys(name, nft_set.name))
-                expected = len(current.get(nft_set.name, nft_set).elements)
-                if (expected and not actual_count) if nft_set.has_intervals else actual_count != expected:
-                    return False
+            if nft_set.update_method is UpdateMethod.DYNAMIC:
+                continue
+            size = len(self.kernel.keys(loaded.name, nft_set.name))
+            expected = len(updated.get(nft_set.name, nft_set).elements)
+            if (expected and not size) if nft_set.has_intervals else size != expected:
+                return False
         return True
 
     async def _load(self, desired: Desired, loaded: Desired, drifted: set[TableName]) -> bool:
@@ -307,3 +326,5 @@ class ManagedTable:
     async def _run(self, text: str) -> None:
         await self.kernel.load(text, f"load the nftables table {self._table_names}", self._advice)
         self.changes += 1
+        if self._conntrack is not None:
+            self._conntrack.trigger()

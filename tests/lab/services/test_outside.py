@@ -138,6 +138,19 @@ def attempt(lan: Outside, script: str, *words: str) -> str:
     ).stdout
 
 
+def test_the_entry_of_a_udp_flow_that_began_before_its_service_is_deleted(lan: Outside) -> None:
+    vip = "198.51.100.209"
+    lan.net.weave("h1", "service", "add", "first", "99", "--of=label:app=web", "--external-ip", vip, "--prefer-host=h1")
+    try:
+        lan.net.until(lambda: lan.holder(vip, "h1"), lambda owner: owner == "h1", "h1 does not own the VIP")
+        flow = ("-p", "udp", "-s", CLIENT[4], "-d", vip, "--sport", "40000", "--dport", "5000")
+        lan.net.inside("h1", "conntrack", "-I", *flow, "--timeout", "100")
+        with service(lan, "5000/udp", "--external-ip", vip):
+            lan.net.until(lambda: lan.net.inside("h1", "conntrack", "-L", *flow), lambda seen: not seen, "it stays")
+    finally:
+        lan.net.weave("h1", "service", "rm", "first")
+
+
 def test_icmp_errors_of_all_backends_of_a_port_range_reach_the_client(lan: Outside) -> None:
     for host in HOSTS:
         lan.net.inside(f"web-{host}", "sysctl", "-qw", "net.ipv4.icmp_ratemask=0")

@@ -13,6 +13,8 @@ from weave.errors import EnvironmentFailure
 from weave.netlink.codec import KernelReply, Message
 from weave.netlink.connection import NetlinkFailure
 from weave.netlink.nftables import NFPROTO_BRIDGE, NFPROTO_INET, Element, additions, delete_table, transaction
+from weave.nft import conntrack
+from weave.nft.conntrack import ConntrackCleaner, IsStale
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, Watcher
 from weave.nft.managed import ManagedTable
@@ -202,6 +204,37 @@ async def test_lost_notifications_cause_a_load_only_if_the_table_differs(
     owner.kernel.watcher(None)
     await trio.sleep(60)
     assert len(owner.kernel.log) == loads
+
+
+async def test_own_element_updates_are_not_reported_as_another_programs(
+    owner: Owner, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
+) -> None:
+    await owner.start(nursery)
+    owner.managed.update_elements(UPDATE)
+    owner.kernel.stored["peers"] = ["10.0.0.1", "10.0.0.2"]
+    owner.kernel.watcher(None)
+    await trio.sleep(60)
+    assert "another program" not in caplog.text
+    assert not any("delete table" in text for text in owner.kernel.log)
+
+
+async def test_conntrack_is_scanned_after_each_load_and_only_then(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    kernel, scans = FakeKernel(), list[IsStale]()
+    monkeypatch.setattr(conntrack, "delete_stale_on_host", scans.append)
+    autojump_clock.autojump_threshold = 0.01  # the scan runs in a thread
+    cleaner = ConntrackCleaner("test", lambda: bool)
+    managed = ManagedTable("test", [NAME], lambda: [table()], impact="no NAT", kernel=kernel, conntrack=cleaner)
+    await nursery.start(managed.run)
+    await trio.sleep(1)
+    await managed.apply()
+    await trio.sleep(1)
+    assert len(scans) == 1
+    kernel.notify(delete_table(NFPROTO_INET, "test"))
+    await trio.sleep(1)
+    await trio.sleep(1)
+    assert len(scans) == 2
 
 
 async def test_failed_load_is_reported_and_retried(

@@ -5,12 +5,13 @@
     standby                    moves             stays      stays
     draining, down, unlisted   moves             moves      stays
     container removed          moves             moves      is reset
+    none: flow without DNAT    moves             moves      stays
 
 An unanswered flow has seen no reply from its backend yet. An unlisted backend is no longer in the pool.
 A failed health check alone resets no connection, because the backend may be busy serving that connection.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
@@ -41,7 +42,7 @@ class Destinations:
     def must_move(self, entry: NatEntry) -> bool:
         """Return whether to delete a conntrack entry, so that its flow is rebalanced to another backend."""
         pool, target = self._find(entry)
-        if pool is None or _is_established(entry):
+        if pool is None or entry.is_answered_tcp:
             return False
         if not entry.has_seen_reply:
             return target not in pool.backends
@@ -53,7 +54,7 @@ class Destinations:
         pool, target = self._find(entry)
         return (
             pool is not None
-            and _is_established(entry)
+            and entry.is_answered_tcp
             and entry.server not in self.containers
             and (self.is_complete or entry.server in self.removed)
             and target not in pool.members
@@ -72,8 +73,20 @@ class Destinations:
         )
 
 
-def _is_established(entry: NatEntry) -> bool:
-    return entry.has_seen_reply and PROTOCOLS.get(entry.protocol) == "tcp"
+def untranslated_test(frontends: Iterable[Frontend]) -> Callable[[NatEntry], bool]:
+    """Return the test for conntrack entries that go to one of these frontends, but began before its DNAT rule."""
+    ports: dict[tuple[IPAddress, str], list[range]] = {}
+    for frontend in frontends:
+        last = frontend.last or frontend.port
+        ports.setdefault((frontend.address, frontend.protocol), []).append(range(frontend.port, last + 1))
+
+    def is_untranslated(entry: NatEntry) -> bool:
+        if entry.is_dnat or entry.is_answered_tcp:
+            return False
+        port_ranges = ports.get((entry.address, PROTOCOLS.get(entry.protocol, "")), ())
+        return any(entry.port in port_range for port_range in port_ranges)
+
+    return is_untranslated
 
 
 class BackendTracker:

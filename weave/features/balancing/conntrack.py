@@ -2,7 +2,8 @@
 
 from weave.features.balancing.connections import Destinations
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG, delete_entry, destroy_socket, dump_dnat_entries, read_dnat_entry
+from weave.netlink.conntrack import NETLINK_SOCK_DIAG, destroy_socket
+from weave.nft.conntrack import delete_entries, list_entries
 
 
 def end_stale_connections(netlink: Netlink, destinations: Destinations) -> None:
@@ -10,8 +11,8 @@ def end_stale_connections(netlink: Netlink, destinations: Destinations) -> None:
 
     A forwarded connection has no local socket. Its next packet goes to another backend, which resets the connection.
     """
-    entries = [*filter(None, map(read_dnat_entry, netlink.dump(dump_dnat_entries(), "list connections to services")))]
+    entries = list_entries(netlink, dnat_only=True)
     if reset := [entry for entry in entries if destinations.must_reset(entry)]:
         with Netlink(NETLINK_SOCK_DIAG) as sockets:
             sockets.run_all([destroy_socket(entry) for entry in reset])
-    netlink.run_all([delete_entry(entry) for entry in (*reset, *filter(destinations.must_move, entries))])
+    delete_entries(netlink, (*reset, *filter(destinations.must_move, entries)))

@@ -7,11 +7,13 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.errors import WeaveError
+from weave.features.balancing.connections import untranslated_test
 from weave.features.balancing.content import Changes, Content, decode
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, describe
 from weave.features.balancing.slots import Assignment
 from weave.logs import fields
+from weave.nft.conntrack import ConntrackCleaner, IsStale
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ManagedTable
@@ -33,7 +35,8 @@ class HostTable:
         """The changes that wait for `nft` to load the table."""
         self._is_adopted = False
         self._has_update = False
-        self._managed = ManagedTable(label, (name,), self._desired, impact=impact)
+        self._conntrack = ConntrackCleaner(label, self._stale_test)
+        self._managed = ManagedTable(label, (name,), self._desired, impact=impact, conntrack=self._conntrack)
         self._managed.on_applied.subscribe(self._write_pending)
         self.reconciler = self._managed.reconciler
 
@@ -59,6 +62,10 @@ class HostTable:
     def exists(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
         return self._managed.kernel.table_schema(self._name) is not None
+
+    def restore_after(self, other: ManagedTable) -> None:
+        """After `nft flush ruleset`, restore `other` before this table."""
+        self._managed.restore_after(other)
 
     def adopt(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
@@ -90,6 +97,9 @@ class HostTable:
         if not self.is_applied:
             await self._managed.apply()
 
+    def _stale_test(self) -> IsStale | None:
+        return untranslated_test(self.frontends) if self.frontends else None
+
     def _needs_load(self) -> bool:
         return (
             self._managed.loaded(self._name) is None
@@ -107,6 +117,8 @@ class HostTable:
             self._managed.trigger()
             return
         changes, self._pending = self._pending, {}
+        if not changes.keys() <= self.frontends.keys():
+            self._conntrack.trigger()
         for transaction in self._content.apply(changes):
             self._managed.update_elements(transaction)
 

@@ -35,7 +35,7 @@ from weave.controllers.synced import Synced
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.gossip import RULES
 from weave.features.egress.report import duplicate_selectors, egress_reports
-from weave.features.egress.ruleset import Bridge, EgressState, block_clients, egress_tables
+from weave.features.egress.ruleset import Bridge, EgressState, block_clients, egress_tables, stale_test
 from weave.features.egress.state import Client, clients, egress_ips, internal_networks, vip_requests
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
 from weave.features.vip.controller import VipController, poll_until
@@ -46,12 +46,10 @@ from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Datapath, Endpoint
 from weave.net.naming import peer_mac
-from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import delete_entry, dump_snat_entries, read_snat_entry
-from weave.netlink.constants import NETLINK_NETFILTER
+from weave.nft.conntrack import RETRY_WINDOW_S, ConntrackCleaner, IsStale
 from weave.nft.hooks import EGRESS, EGRESS_REDIRECT
 from weave.nft.managed import ADVICE, ManagedTable
-from weave.nft.table import Table
+from weave.nft.table import IP, Table
 from weave.system.reconciler import Reconciler
 from weave.system.resources import OutOfResources
 
@@ -145,18 +143,18 @@ class Egress:
         """The VIPs that the described tables need."""
         self._applied: EgressState | None = None
         """The content of the tables; None if there are no tables."""
-        self._flushed: Mapping[IPAddress, IPAddress | None] = {}
-        """The egress IP of each client at the last conntrack flush."""
+        self._released: dict[IPAddress, float] = {}
+        """The egress IPs of earlier loads, each with the time until which conntrack scans look for it."""
         self._tables = ManagedTable(
-            "egress", TABLES, self._desired, debounce_s=DEBOUNCE_S, impact="egress rules are not applied on this host"
+            "egress",
+            TABLES,
+            self._desired,
+            debounce_s=DEBOUNCE_S,
+            impact="egress rules are not applied on this host",
+            conntrack=ConntrackCleaner("egress", self._stale_test),
         )
         self._tables.on_applied.subscribe(self._on_applied)
         datapath.masquerade_after(self._tables)
-        self._conntrack = Reconciler(
-            "egress-conntrack",
-            self._flush_conntrack,
-            impact="connections that were opened before an egress rule may hang",
-        )
         self._routes = Reconciler(
             "egress-routes",
             self._reconcile_routes,
@@ -177,7 +175,7 @@ class Egress:
         return Component(
             name="egress",
             leave=self.shut_down,
-            tasks=(self._tables.run, self._conntrack.run, self._routes.run, self._run_after_sync),
+            tasks=(self._tables.run, self._routes.run, self._run_after_sync),
             channels={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
             peers_changed=lambda _reachable: self.trigger(),
             containers_changed=self.trigger,
@@ -326,6 +324,7 @@ class Egress:
         if self._is_frozen:
             self._request_vips()
             return None
+        self._note_loaded_ips()
         return [] if self._described is None else egress_tables(self._described, self._bridge)
 
     def _on_applied(self) -> None:
@@ -336,7 +335,6 @@ class Egress:
         elif before is not None:
             self._endpoint_publisher.withdraw(self._bridge.egress_mac, EGRESS_IDENT, "")
         self._request_vips()  # only now, so that no host owns an egress IP without the tables
-        self._conntrack.trigger()
         self._routes.trigger()
 
     def _request_vips(self) -> None:
@@ -369,12 +367,19 @@ class Egress:
             ),
         )
 
-    async def _flush_conntrack(self) -> None:
+    def _note_loaded_ips(self) -> None:
+        """Remember the egress IPs that the next load replaces, including those of the previous router process."""
+        loaded = {ip_address(key) for version in IP for key in self._tables.kernel.keys(EGRESS, f"egress_ips{version}")}
+        self._released |= dict.fromkeys(loaded, trio.current_time() + RETRY_WINDOW_S)
+
+    def _stale_test(self) -> IsStale | None:
+        now = trio.current_time()
+        self._released = {address: until for address, until in self._released.items() if now < until}
         state = self._applied or EgressState()
-        changed = {client for client, _ in state.egress_ips.items() - self._flushed.items()}
-        if changed:
-            await trio.to_thread.run_sync(_delete_stale_connections, changed, state)
-        self._flushed = state.egress_ips
+        if not state.egress_ips and not self._released:
+            return None
+        external_ips = frozenset(self._vips.requested() - self._requests.keys())
+        return stale_test(state, frozenset(self._released), external_ips)
 
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.
@@ -422,18 +427,3 @@ class Egress:
         for report in self.reports():
             if report["Holder"]:  # the VIP controller warns of an egress IP without an owner
                 yield from (f"{report['Address']}: {problem}" for problem in report["Problems"])
-
-
-def _delete_stale_connections(sources: Collection[IPAddress], state: EgressState) -> None:
-    """Delete the conntrack entries of `sources` that are SNATed to an IP other than the current egress IP."""
-    with Netlink(NETLINK_NETFILTER) as netlink:
-        entries = filter(None, map(read_snat_entry, netlink.dump(dump_snat_entries(), "list SNATed connections")))
-        netlink.run_all(
-            [
-                delete_entry(entry)
-                for entry in entries
-                if entry.client in sources
-                and entry.source != state.egress_ips[entry.client]
-                and not any(entry.server in network for network in state.internal)
-            ]
-        )

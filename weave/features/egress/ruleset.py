@@ -15,12 +15,13 @@ Replies to inbound connections are not redirected: the host that did the DNAT ha
 SNAT preserves the source port where possible, so that open connections survive a failover.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.net.naming import HOST_PREFIX
+from weave.netlink.conntrack import NatEntry
 from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import (
     EGRESS,
@@ -109,6 +110,28 @@ def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
         Table(EGRESS_REDIRECT, redirect_sets, _redirect_chains(bridge)),
         Table(EGRESS, snat_sets, _snat_chains(bridge)),
     ]
+
+
+def stale_test(
+    state: EgressState, former_ips: frozenset[IPAddress], external_ips: frozenset[IPAddress]
+) -> Callable[[NatEntry], bool]:
+    """Return the test for conntrack entries whose source is not the one that the tables would choose.
+
+    `former_ips` are the egress IPs of earlier tables. Replies from one of the `external_ips` are not egress traffic.
+    """
+    egress_ips = former_ips.union(filter(None, state.egress_ips.values()))
+    exempt = (*NOT_ROUTABLE, *state.internal)
+
+    def is_stale(entry: NatEntry) -> bool:
+        if entry.has_zone:  # in transit to another host
+            return False
+        if entry.source == state.egress_ips.get(entry.client) or entry.source in external_ips:
+            return False
+        if entry.source in egress_ips:
+            return True
+        return entry.client in state.egress_ips and not any(entry.server in network for network in exempt)
+
+    return is_stale
 
 
 def block_clients(addresses: Iterable[IPAddress]) -> str:

@@ -6,27 +6,23 @@ attached. The nftables table exists only while a port is published.
 
 import json
 import logging
-from collections.abc import Collection, Sequence
-from socket import IPPROTO_UDP
+from collections.abc import Sequence
 
 import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress
 from weave.cni.netavark import PortMapping, read_port_mappings
 from weave.cni.reading import decode
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.podman.ruleset import Published, published_table
+from weave.errors import EnvironmentFailure
+from weave.features.podman.ruleset import Published, published_table, stale_test
 from weave.logs import fields
 from weave.net import Datapath
 from weave.net.host import sysctl
-from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import delete_entry, dump_all, read_connection
-from weave.netlink.constants import NETLINK_NETFILTER
+from weave.nft.conntrack import RETRY_WINDOW_S, ConntrackCleaner, IsStale
 from weave.nft.hooks import PUBLISHED
 from weave.nft.managed import ManagedTable
 from weave.nft.table import Table
@@ -50,11 +46,15 @@ class PublishedPorts:
         self._mappings: dict[bytes, Sequence[PortMapping]] = {}
         """The mappings by row key, the latest last."""
         self._routes_loopback = False
+        self._described: Sequence[Published] = ()
+        self._unpublished: dict[Published, float] = {}
+        """The ports that have left the table, each with the time until which conntrack scans look for it."""
         self._table = ManagedTable(
             "published-ports",
             (PUBLISHED,),
             self._desired,
             impact="published ports of Podman containers are unreachable",
+            conntrack=ConntrackCleaner("published-ports", self._stale_test),
         )
         self._table.on_applied.subscribe(self._enable_loopback)
 
@@ -87,11 +87,6 @@ class PublishedPorts:
         if mappings:
             self._mappings[key] = mappings
         await self._table.apply()
-        udp_ports = {
-            item.host_port + offset for item in mappings if item.protocol == "udp" for offset in range(item.count)
-        }
-        if udp_ports:
-            await trio.to_thread.run_sync(_delete_udp_flows, udp_ports, set(self._datapath.host_addresses()))
 
     async def _recover(self) -> None:
         for key, value in sorted((await self._store.read(TABLE)).items()):
@@ -100,11 +95,21 @@ class PublishedPorts:
 
     def _desired(self) -> list[Table]:
         published = self._published() if self._mappings else []
+        removed = set(self._described).difference(published)
+        self._unpublished |= dict.fromkeys(removed, trio.current_time() + RETRY_WINDOW_S)
+        self._described = published
         if published:
             return [published_table(published, self._ranges, self._bridge)]
         if self._routes_loopback:  # before the table, which guards the loopback addresses, is deleted
             self._route_loopback(enabled=False)
         return []
+
+    def _stale_test(self) -> IsStale | None:
+        now = trio.current_time()
+        self._unpublished = {port: until for port, until in self._unpublished.items() if now < until}
+        if not self._described and not self._unpublished:
+            return None
+        return stale_test(self._described, tuple(self._unpublished), frozenset(self._datapath.host_addresses()))
 
     def _published(self) -> list[Published]:
         addresses = {
@@ -155,23 +160,3 @@ def _encode(mappings: Sequence[PortMapping]) -> bytes:
             ]
         }
     ).encode()
-
-
-def _delete_udp_flows(ports: Collection[int], host: Collection[IPAddress]) -> None:
-    """Delete the UDP conntrack entries for these host ports; otherwise active flows would bypass the new DNAT rule."""
-    try:
-        with Netlink(NETLINK_NETFILTER) as netlink:
-            flows = filter(None, map(read_connection, netlink.dump(dump_all(), "list conntrack entries")))
-            netlink.run_all(
-                [
-                    delete_entry(flow)
-                    for flow in flows
-                    if flow.protocol == IPPROTO_UDP
-                    and flow.port in ports
-                    and (flow.address in host or flow.address.is_loopback)
-                ]
-            )
-    except WeaveError as exc:
-        log.warning(
-            "cannot update conntrack; existing UDP flows may not reach a published port", extra=fields(reason=exc)
-        )

@@ -11,15 +11,17 @@ Connections to 127.0.0.1 need `route_localnet` on the bridge. That sysctl would 
 loopback services (CVE-2020-8558), which `guard_loopback` prevents.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.cni.netavark import PROTOCOLS, PortMapping
+from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
 from weave.nft.hooks import PUBLISHED
 from weave.nft.table import IP, MASQUERADE, Chain, NftSet, Table, base_chain, rule
 
 KINDS = tuple((protocol, version) for protocol in PROTOCOLS for version in IP)
 """Each protocol has its own maps, because nft 0.9.8 cannot load a map from three fields to two fields."""
+_PROTOCOL_NAMES = {IPPROTO_TCP: "tcp", IPPROTO_UDP: "udp", IPPROTO_SCTP: "sctp"}
 
 Published = tuple[IPAddress, PortMapping]
 """A container's address, and a port range that is published to that address."""
@@ -65,6 +67,44 @@ def published_table(published: Sequence[Published], ranges: Sequence[IPNetwork],
             ),
         ],
     )
+
+
+def stale_test(
+    published: Sequence[Published], unpublished: Sequence[Published], host_addresses: Collection[IPAddress]
+) -> Callable[[NatEntry], bool]:
+    """Return the test for conntrack entries that bypass a published port, or still use one of `unpublished`.
+
+    An answered TCP or SCTP connection stays, because it cannot move to another server.
+    """
+
+    def is_stale(entry: NatEntry) -> bool:
+        if entry.has_seen_reply and entry.protocol != IPPROTO_UDP:
+            return False
+        if entry.address not in host_addresses and not (entry.address.version == 4 and entry.address.is_loopback):
+            return False
+        actual = (entry.server, entry.server_port)
+        if (target := _target(published, entry)) is not None:
+            return actual != target
+        return any(actual == _target([port], entry) for port in unpublished)
+
+    return is_stale
+
+
+def _target(published: Sequence[Published], entry: NatEntry) -> tuple[IPAddress, int] | None:
+    """Return the address and port to which the table would DNAT a connection to a local address."""
+    unbound = None
+    for address, mapping in reversed(published):
+        offset = entry.port - mapping.host_port
+        if mapping.protocol != _PROTOCOL_NAMES.get(entry.protocol) or not 0 <= offset < mapping.count:
+            continue
+        if {address.version, (mapping.host_ip or address).version} != {entry.address.version}:
+            continue
+        target = (address, mapping.container_port + offset)
+        if mapping.host_ip == entry.address:
+            return target
+        if unbound is None and (mapping.host_ip is None or mapping.host_ip.is_unspecified):
+            unbound = target
+    return unbound
 
 
 def _dnat_rules(protocol: str, version: int) -> Iterator[str]:

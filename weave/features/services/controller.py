@@ -357,6 +357,7 @@ class Services:
             for table in (self._balancer.host, self._balancer.inbound):
                 table.adopt()
                 nursery.start_soon(table.run)
+            nursery.start_soon(self._balancer.tables.conntrack.run)
             await nursery.start(self._selection.run)
             task_status.started()
             await nursery.start(self._checks.run)

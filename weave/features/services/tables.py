@@ -13,8 +13,10 @@ import trio
 
 from weave.api.text.ids import short_id
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.balancing.connections import untranslated_test
 from weave.features.balancing.content import Changes, Content
 from weave.features.balancing.host_table import read_table
+from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, describe
 from weave.features.services.namespaces import Client, in_each
 from weave.logs import fields
@@ -23,15 +25,19 @@ from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink
 from weave.netlink.nftables import get_generation, read_generation
 from weave.nft import runner as nft
+from weave.nft.conntrack import delete_stale
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
 from weave.nft.table import Table, replacement
+from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.services")
 
 WARNING_DELAY_S = 10.0
 """How long a container may lack its table without a warning. A container that starts or stops has no namespace."""
+CONNTRACK_DEBOUNCE_S = 0.5
+"""Lets a burst of new services share one conntrack scan, which takes milliseconds for each container."""
 
 
 class Loaded(Enum):
@@ -73,6 +79,14 @@ class ClientTables:
         self._tables: dict[Client, _Table] = {}
         self._has_tracked_all = False
         self._lock = trio.Lock()
+        self._unscanned: set[Client] = set()
+        """The containers that may have flows from before the DNAT rules of their frontend."""
+        self.conntrack = Reconciler(
+            "services-conntrack",
+            self._delete_untranslated,
+            impact="UDP flows of containers may not reach a new service",
+            debounce_s=CONNTRACK_DEBOUNCE_S,
+        )
 
     @property
     def is_empty(self) -> bool:
@@ -124,8 +138,10 @@ class ClientTables:
                 table = self._tables[client]
                 if table.loaded is Loaded.YES and table.content.changes_rules(changed):
                     table.loaded = Loaded.WRONG
-                table.is_current, found = True, table.content.apply(changed)
-                if table.loaded is Loaded.YES and (pending := [*found]):
+                self._scan_for(client, (frontend for frontend in changed if frontend not in table.content.frontends))
+                table.is_current = True
+                updates = table.content.apply(changed)
+                if table.loaded is Loaded.YES and (pending := [*updates]):
                     transactions[client] = pending
             await self._transact(transactions)
             await self._load(changes)
@@ -170,6 +186,28 @@ class ClientTables:
             table.loaded, table.failing_since = Loaded.YES, None
             self.problems.pop(client, None)
             await self._transact({client: table.content.filling()} if is_new else {})
+            self._scan_for(client, table.content.frontends)
+
+    def _scan_for(self, client: Client, frontends: Iterable[Frontend]) -> None:
+        """Request a conntrack scan for newly loaded frontends. TCP needs none: an untranslated connect fails soon."""
+        if any(frontend.protocol == "udp" for frontend in frontends):
+            self._unscanned.add(client)
+            self.conntrack.trigger()
+
+    async def _delete_untranslated(self) -> None:
+        async with self._lock:  # waits for the load that has requested the scan
+            tests = {
+                client: untranslated_test(self._tables[client].content.frontends)
+                for client in self._unscanned.intersection(self.clients)
+            }
+            self._unscanned = set()
+        results = await in_each(tests, lambda client, netlink: delete_stale(netlink, tests[client]))
+        for client, error in results.items():
+            if error is not None:  # the container has probably stopped
+                log.info(
+                    "cannot delete a container's untranslated conntrack entries",
+                    extra=fields(container=short_id(client.container), reason=error),
+                )
 
     async def _load_into(self, client: Client, content: Assignments, *, is_filled: bool) -> None:
         with namespace(client.netns) as descriptor:

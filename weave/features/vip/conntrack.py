@@ -16,8 +16,9 @@ from weave.errors import WeaveError
 from weave.logs import fields
 from weave.names import PeerName
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NatEntry, delete_entry, dump_dnat_entries, read_dnat_entry
+from weave.netlink.conntrack import NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
+from weave.nft.conntrack import delete_entries, list_entries
 
 log = logging.getLogger("weave.vip")
 Owners = Mapping[IPAddress, PeerName | None]
@@ -70,12 +71,12 @@ class StaleConnections:
 def _connections_to(addresses: Collection[IPAddress]) -> dict[IPAddress, Sequence[NatEntry]]:
     found: dict[IPAddress, list[NatEntry]] = {}
     with Netlink(NETLINK_NETFILTER) as netlink:
-        for each in map(read_dnat_entry, netlink.dump(dump_dnat_entries(), "list the conntrack entries of VIPs")):
-            if each is not None and each.protocol == IPPROTO_TCP and each.address in addresses:
+        for each in list_entries(netlink, dnat_only=True):
+            if each.protocol == IPPROTO_TCP and each.address in addresses:
                 found.setdefault(each.address, []).append(each)
     return dict(found)
 
 
 def _delete_entries(connections: Sequence[NatEntry]) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
-        netlink.run_all([delete_entry(each) for each in connections])  # an entry may have expired in the meantime
+        delete_entries(netlink, connections)

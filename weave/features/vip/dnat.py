@@ -73,6 +73,7 @@ class DnatController:
         self._return_path = ManagedTable(
             "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._return_path_tables, impact=IMPACT
         )
+        self._dnat.restore_after(self._return_path)  # the first packet of a connection fixes its SNAT
         self._relay = ManagedTable(
             "external-ips-relay",
             [*RELAYS.values()],

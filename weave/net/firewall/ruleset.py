@@ -20,6 +20,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
+from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
 from weave.nft.table import IP, MASQUERADE, Chain, Table, address_list, address_sets, base_chain, rule
 
@@ -196,6 +197,13 @@ def nat_table(
         address_sets(LOCAL, local),
         [base_chain(NAT, "keep_source", identity_snat), base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading])],
     )
+
+
+def is_unmasqueraded(subnets: Iterable[IPNetwork], entry: NatEntry) -> bool:
+    """Return whether a flow enters or leaves a masqueraded subnet without SNAT, and has never been answered."""
+    if entry.has_seen_reply or entry.source != entry.client:
+        return False
+    return any((entry.client in subnet) != (entry.server in subnet) for subnet in subnets)
 
 
 def masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:

@@ -1,12 +1,16 @@
 """Load the nftables tables that drop VXLAN from unknown hosts and masquerade the subnets of `weave expose`."""
 
 from functools import partial
+from math import inf
+
+import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.net import naming
-from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, masqueraded_subnets, nat_table
+from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, is_unmasqueraded, masqueraded_subnets, nat_table
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
+from weave.nft.conntrack import RETRY_WINDOW_S, ConntrackCleaner, IsStale
 from weave.nft.hooks import GUARD, NAT, TableName
 from weave.nft.kernel import Nftables, host_nftables
 from weave.nft.managed import ManagedTable
@@ -34,7 +38,10 @@ class Firewall:
             self._desired,
             kernel=kernel,
             impact="the VXLAN guard and masquerading are not up to date",
+            conntrack=ConntrackCleaner("masquerade", self._stale_test) if kernel.namespace is None else None,
         )
+        self._nat_damaged_at = -inf
+        self.table.on_damaged.subscribe(self._note_damage)
         self._config = config
         self._is_wiped = False
 
@@ -50,6 +57,15 @@ class Firewall:
         """Delete the nftables tables `weave` and `weave_nat`."""
         self._is_wiped = True
         await self.table.apply()
+
+    def _note_damage(self, table: TableName) -> None:
+        if table == NAT:
+            self._nat_damaged_at = trio.current_time()
+
+    def _stale_test(self) -> IsStale | None:
+        """Scan only after a repair. Most loads only change the peers or the local containers."""
+        is_repaired = trio.current_time() < self._nat_damaged_at + RETRY_WINDOW_S
+        return partial(is_unmasqueraded, self.masqueraded) if is_repaired else None
 
     def _addresses(self, table: TableName, name: str) -> frozenset[IPAddress]:
         return frozenset(ip_address(key) for version in IP for key in self.table.kernel.keys(table, f"{name}{version}"))

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from weave.addresses import IPAddress, parse_address
-from weave.features.balancing.connections import BackendTracker, Destinations
+from weave.features.balancing.connections import BackendTracker, Destinations, untranslated_test
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, PoolRegistry, Target
 from weave.netlink.conntrack import NatEntry
 
@@ -17,8 +17,8 @@ POOL = Pool(
 NOW = Destinations({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
 
 
-def connection(protocol: str, server: IPAddress, *, is_answered: bool = True) -> NatEntry:
-    return NatEntry(PROTOCOL_NUMBERS[protocol], CLIENT, 40000, SHOP, 80, server, 8080, is_answered, b"")
+def connection(protocol: str, server: IPAddress, *, has_seen_reply: bool = True) -> NatEntry:
+    return NatEntry(PROTOCOL_NUMBERS[protocol], CLIENT, 40000, SHOP, 80, server, 8080, CLIENT, 40000, has_seen_reply)
 
 
 @pytest.mark.parametrize(
@@ -34,7 +34,7 @@ def test_the_state_of_the_backend_decides(
     server: IPAddress, unanswered_moves: bool, udp_moves: bool, tcp_is_reset: bool
 ) -> None:
     for protocol in ("tcp", "udp"):
-        new = connection(protocol, server, is_answered=False)
+        new = connection(protocol, server, has_seen_reply=False)
         assert (NOW.must_move(new), NOW.must_reset(new)) == (unanswered_moves, False)
     udp, tcp = connection("udp", server), connection("tcp", server)
     assert (NOW.must_move(udp), NOW.must_reset(udp)) == (udp_moves, False)
@@ -45,7 +45,7 @@ def test_answered_connections_to_unknown_backends_stay_until_all_hosts_have_repo
     waiting = replace(NOW, is_complete=False)
     assert not waiting.must_reset(connection("tcp", REMOVED))
     assert not waiting.must_move(connection("udp", REMOVED))
-    assert waiting.must_move(connection("tcp", REMOVED, is_answered=False))
+    assert waiting.must_move(connection("tcp", REMOVED, has_seen_reply=False))
     assert waiting.must_move(connection("udp", DRAINING))
 
 
@@ -55,13 +55,23 @@ def test_udp_flows_follow_a_service_that_was_changed_or_removed() -> None:
 
 
 def test_connections_that_other_programs_translate_are_ignored() -> None:
-    assert not replace(NOW, pools={}).must_move(connection("udp", REMOVED, is_answered=False))
+    assert not replace(NOW, pools={}).must_move(connection("udp", REMOVED, has_seen_reply=False))
 
 
 def test_flows_to_a_port_range_move_only_with_their_backend() -> None:
     ports = Frontend(SHOP, "udp", 50, 9000)
     now = Destinations({ports: Pool((Target(READY, 50),))}, [ports], ())
     assert [now.must_move(connection("udp", server)) for server in (READY, REMOVED)] == [False, True]
+
+
+def test_untranslated_flows_to_a_frontend_are_stale_except_answered_tcp() -> None:
+    is_stale = untranslated_test([TCP, Frontend(SHOP, "udp", 50, 90)])
+    udp, tcp = (connection(protocol, SHOP)._replace(server_port=80) for protocol in ("udp", "tcp"))
+    assert is_stale(udp)
+    assert is_stale(tcp._replace(has_seen_reply=False))
+    assert not is_stale(tcp)
+    assert not is_stale(udp._replace(port=91, server_port=91))
+    assert not is_stale(connection("udp", READY))
 
 
 def test_a_former_backend_keeps_its_connections_until_its_container_is_removed() -> None:

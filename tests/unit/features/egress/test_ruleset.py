@@ -2,7 +2,10 @@
 
 from ipaddress import ip_address, ip_network
 
-from weave.features.egress.ruleset import Bridge, EgressState, block_clients, egress_tables
+import pytest
+
+from weave.features.egress.ruleset import Bridge, EgressState, block_clients, egress_tables, stale_test
+from weave.netlink.conntrack import NatEntry
 
 BRIDGE = Bridge("weave", "02:00:00:00:00:01", "02:00:00:00:00:ee")
 CLIENT, CLIENT6, EGRESS_IP = map(ip_address, ("10.32.0.5", "fd00::5", "192.168.1.60"))
@@ -31,6 +34,29 @@ def test_elements_give_each_client_its_gateway_and_egress_ip() -> None:
     assert inet["egress_ips4"] == {"192.168.1.60"}
     assert "10.32.0.0/12" in inet["internal4"]
     assert "10.32.0.0/24" not in inet["internal4"], "networks may not overlap in a set"
+
+
+@pytest.mark.parametrize(
+    ("client", "source", "server", "is_stale"),
+    [
+        ("10.32.0.5", "192.168.1.60", "203.0.113.1", False),
+        ("10.32.0.5", "192.168.1.1", "203.0.113.1", True),  # masqueraded
+        ("10.32.0.5", "10.32.0.5", "203.0.113.1", True),  # untranslated
+        ("10.32.0.5", "10.32.0.5", "10.32.0.9", False),
+        ("10.32.0.5", "192.168.1.50", "203.0.113.1", False),  # a reply from an external IP
+        ("10.32.0.6", "192.168.1.1", "203.0.113.1", False),
+        ("10.32.0.6", "192.168.1.60", "203.0.113.1", True),  # no longer selected
+        ("10.32.0.6", "192.168.1.61", "203.0.113.1", True),  # the rule is removed
+    ],
+)
+def test_a_flow_with_another_source_than_its_egress_ip_is_stale(
+    client: str, source: str, server: str, is_stale: bool
+) -> None:
+    test = stale_test(STATE, frozenset({ip_address("192.168.1.61")}), frozenset({ip_address("192.168.1.50")}))
+    remote = ip_address(server)
+    entry = NatEntry(17, ip_address(client), 1, remote, 2, remote, 2, ip_address(source), 1, has_seen_reply=True)
+    assert test(entry) is is_stale
+    assert not test(entry._replace(has_zone=True))
 
 
 def test_a_new_client_is_added_to_the_existing_table() -> None:

@@ -18,7 +18,7 @@ CLIENT, SERVER = ip_address("192.0.2.100"), ip_address("10.32.0.1")
 
 
 def connection(address: IPAddress, port: int) -> NatEntry:
-    return NatEntry(IPPROTO_TCP, CLIENT, port, address, 80, SERVER, 8080, has_seen_reply=True, original_tuple=b"")
+    return NatEntry(IPPROTO_TCP, CLIENT, port, address, 80, SERVER, 8080, CLIENT, port, has_seen_reply=True)
 
 
 class Kernel:

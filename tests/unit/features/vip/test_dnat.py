@@ -19,6 +19,7 @@ from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
+from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
 from weave.nft.table import TableSchema
 
@@ -33,6 +34,7 @@ class Host:
         monkeypatch.setattr(managed, "host_nftables", lambda: self.kernel)
         monkeypatch.setattr(conntrack, "_connections_to", lambda _vips: {})
         monkeypatch.setattr(dnat, "_end_stale_connections", lambda _destinations: None)
+        monkeypatch.setattr(nft_conntrack, "delete_stale_on_host", lambda _is_stale: None)
         (self.me,) = mesh.core.reachable()
         self.vips = VipController(
             SimpleNamespace(bridge="weave"),

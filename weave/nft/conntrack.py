@@ -1,0 +1,76 @@
+"""Delete the conntrack entries that disagree with a NAT table.
+
+NAT rules see only the first packet of a flow; conntrack repeats their result for as long as packets keep coming. So a
+steady UDP flow that began while a table was missing or outdated would never be translated correctly. Once its entry is
+deleted, its next packet passes the rules again.
+
+The owner of a NAT table supplies only the test for a stale entry. A `ManagedTable` runs a `ConntrackCleaner` with that
+test after every load. For a table in another network namespace, call `delete_stale` there.
+"""
+
+import errno
+from collections.abc import Callable, Iterable
+
+import trio
+
+from weave.netlink.connection import Netlink, NetlinkFailure
+from weave.netlink.conntrack import NatEntry, delete_entry, dump_all, dump_dnat, read_entry
+from weave.netlink.constants import NETLINK_NETFILTER
+from weave.system.reconciler import Reconciler
+
+DEBOUNCE_S = 0.1
+"""Lets a burst of loads share one scan, and lets the packets that have passed the old rules confirm their entries."""
+RETRY_WINDOW_S = 60.0
+"""How long the owner of a table remembers a removed rule for its test. This covers the retries of a failed scan."""
+
+IsStale = Callable[[NatEntry], bool]
+"""Returns whether an entry disagrees with the table. It runs in a worker thread, so it must use only immutable data."""
+
+
+def list_entries(netlink: Netlink, *, dnat_only: bool = False) -> list[NatEntry]:
+    """Read the conntrack entries of the socket's network namespace. `dnat_only` makes the kernel skip all others."""
+    bodies = netlink.dump(dump_dnat() if dnat_only else dump_all(), "list conntrack entries")
+    return [entry for entry in map(read_entry, bodies) if entry is not None and (entry.is_dnat or not dnat_only)]
+
+
+def delete_entries(netlink: Netlink, entries: Iterable[NatEntry]) -> None:
+    """Delete conntrack entries. An entry that has expired in the meantime is not an error."""
+    for error in netlink.run_all([delete_entry(entry) for entry in entries]):
+        if error.code != errno.ENOENT:
+            raise NetlinkFailure("delete a conntrack entry", error.code, error.reason)
+
+
+def delete_stale(netlink: Netlink, is_stale: IsStale) -> None:
+    """Delete the stale conntrack entries of the socket's network namespace."""
+    delete_entries(netlink, filter(is_stale, list_entries(netlink)))
+
+
+def delete_stale_on_host(is_stale: IsStale) -> None:
+    """Delete the stale conntrack entries of the host. This blocks for up to several seconds."""
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        delete_stale(netlink, is_stale)
+
+
+class ConntrackCleaner:
+    """Scans the host's conntrack entries in the background after a NAT table has changed, and retries on failure."""
+
+    def __init__(self, name: str, stale_test: Callable[[], IsStale | None]) -> None:
+        """`stale_test` returns the test for the table as it is loaded now, or None if no entry can be stale."""
+        self._stale_test = stale_test
+        self._is_due = False
+        self._reconciler = Reconciler(
+            f"{name}-conntrack", self._scan, impact="open flows may keep an outdated NAT", debounce_s=DEBOUNCE_S
+        )
+
+    def trigger(self) -> None:
+        """Request a scan."""
+        self._is_due = True
+        self._reconciler.trigger()
+
+    async def run(self) -> None:
+        """Scan after each trigger, until cancelled."""
+        await self._reconciler.run()
+
+    async def _scan(self) -> None:
+        if self._is_due and (is_stale := self._stale_test()) is not None:
+            await trio.to_thread.run_sync(delete_stale_on_host, is_stale, abandon_on_cancel=True)
