@@ -12,6 +12,7 @@ from tests.kubernetes.conftest import ready
 from tests.kubernetes.test_network import all_is_as_before
 from tests.kubernetes.testbed import LAB, SUBNET, Cluster, KubernetesError, wait_for
 from tests.kubernetes.workload import SERVE, Workload, pod
+from tests.scripts import read_script
 
 OUTSIDE, CLIENT = f"{SUBNET}.50", f"{SUBNET}.200"
 MACHINE = f"{LAB}-outside"
@@ -43,15 +44,7 @@ protocol bgp nodes {{
 """
 TAKEOVER_S = 30.0
 LEAVING = f"{SUBNET}.70"
-WHO_CALLS = f"""
-import http.server
-class Caller(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(self.client_address[0].encode())
-http.server.ThreadingHTTPServer(("{CLIENT}", 80), Caller).serve_forever()
-"""
+WHO_CALLS = read_script("http/client_address_server")
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +74,7 @@ def machine(cluster: Cluster) -> Iterator[None]:
     ):
         subprocess.run(["ip", *words], check=True)
     server = subprocess.Popen(
-        ["ip", "netns", "exec", MACHINE, sys.executable, "-c", WHO_CALLS], stderr=subprocess.DEVNULL
+        ["ip", "netns", "exec", MACHINE, sys.executable, "-c", WHO_CALLS, CLIENT], stderr=subprocess.DEVNULL
     )
     yield
     server.kill()

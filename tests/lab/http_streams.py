@@ -13,92 +13,10 @@ from pathlib import Path
 
 from tests.lab.policy import Controllers, controllers
 from tests.lab.web import address, program
+from tests.scripts import read_script
 
-SERVE = """
-import socket, threading
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.events import DataReceived, RequestReceived
-from wsproto import ConnectionType, WSConnection
-from wsproto.events import AcceptConnection, Message, Request
-
-def serve(connection):
-    data = connection.recv(65536)
-    (grpc if data.startswith(b"PRI ") else websocket)(connection, data)
-
-def grpc(connection, data):
-    http = H2Connection(H2Configuration(client_side=False))
-    http.initiate_connection()
-    while data:
-        for event in http.receive_data(data):
-            if isinstance(event, RequestReceived):
-                http.send_headers(event.stream_id, [(":status", "200"), ("content-type", "application/grpc")])
-            if isinstance(event, DataReceived):
-                http.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-                http.send_data(event.stream_id, event.data)
-        connection.sendall(http.data_to_send())
-        data = connection.recv(65536)
-
-def websocket(connection, data):
-    talk = WSConnection(ConnectionType.SERVER)
-    while data:
-        talk.receive_data(data)
-        for event in talk.events():
-            if isinstance(event, Request):
-                connection.sendall(talk.send(AcceptConnection()))
-            if isinstance(event, Message):
-                connection.sendall(talk.send(event))
-        data = connection.recv(65536)
-
-listener = socket.create_server(("0.0.0.0", 50051))
-print("ready", flush=True)
-while True:
-    threading.Thread(target=serve, args=(listener.accept()[0],), daemon=True).start()
-"""
-
-TALK = """
-import socket, sys
-from h2.connection import H2Connection
-from h2.events import DataReceived
-from wsproto import ConnectionType, WSConnection
-from wsproto.events import AcceptConnection, Message, Request, TextMessage
-
-def connect():
-    return socket.create_connection((sys.argv[1], 50051), timeout=30)
-
-grpc, http = connect(), H2Connection()
-http.initiate_connection()
-stream = http.get_next_available_stream_id()
-http.send_headers(stream, [(":method", "POST"), (":scheme", "http"), (":path", "/demo.Echo/Chat"),
-                           (":authority", "echo"), ("content-type", "application/grpc"), ("te", "trailers")])
-web, talk = connect(), WSConnection(ConnectionType.CLIENT)
-web.sendall(talk.send(Request(host="echo", target="/chat")))
-talk.receive_data(web.recv(65536))
-assert isinstance(next(talk.events()), AcceptConnection)
-print("connected", flush=True)
-for line in sys.stdin:
-    word = line.strip()
-    message = b"\\0" + len(word).to_bytes(4, "big") + word.encode()
-    http.send_data(stream, message)
-    grpc.sendall(http.data_to_send())
-    heard = b""
-    while heard != message:
-        data = grpc.recv(65536)
-        assert data, "the gRPC stream ended"
-        for event in http.receive_data(data):
-            if isinstance(event, DataReceived):
-                http.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-                heard += event.data
-        grpc.sendall(http.data_to_send())
-    web.sendall(talk.send(TextMessage(word)))
-    heard = ""
-    while heard != word:
-        data = web.recv(65536)
-        assert data, "the websocket ended"
-        talk.receive_data(data)
-        heard += "".join(event.data for event in talk.events() if isinstance(event, Message))
-    print(word, flush=True)
-"""
+SERVE = read_script("http/stream_echo_server")
+TALK = read_script("http/stream_echo_client")
 
 
 def policy(number: int) -> object:

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from tests.lab.world import World
+from tests.scripts import read_script
 from weave.features.vip.lan import LEASE_ADDRESS
 from weave.lab import kernel
 from weave.lab.names import SWITCH, UNDERLAY, namespace
@@ -19,78 +20,11 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 CLIENT = {4: str(UNDERLAY.network_address + 250), 6: "fd00:51::250"}
 MAC = "02:1a:b0:01:00:02"
 HOSTS = ("h1", "h2", "h3")
-SERVE = """
-import socket, sys
-server = socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True)
-print("up", flush=True)
-while True:
-    client, peer = server.accept()
-    try:
-        client.sendall(f"{sys.argv[1]} {peer[0].removeprefix('::ffff:')}".encode())
-        client.close()
-    except OSError:
-        pass  # a check of the router
-"""
-ASK = """
-import socket, sys
-for _ in range(int(sys.argv[2])):
-    with socket.create_connection((sys.argv[1], 80), 5) as c:
-        print(c.makefile().read())
-"""
-SEND = """
-import socket, sys, threading, time
-server = socket.create_server(("::", 81), family=socket.AF_INET6, dualstack_ipv6=True)
-print("up", flush=True)
-def send(client):
-    try:
-        while True:
-            client.sendall(f"{sys.argv[1]} {time.monotonic()}\\n".encode())
-            time.sleep(0.05)
-    except OSError:
-        pass  # the client is gone
-while True:
-    threading.Thread(target=send, args=(server.accept()[0],), daemon=True).start()
-"""
-HEAR = """
-import collections, socket, sys, time
-streams = [socket.create_connection((sys.argv[1], 81), 5).makefile() for _ in range(30)]
-names = {stream: stream.readline().split()[0] for stream in streams}
-print(*sorted(set(names.values())), flush=True)
-lost, since, cut = sys.stdin.readline().strip(), time.monotonic(), collections.Counter()
-for stream, name in names.items():
-    try:
-        while name != lost and float(stream.readline().split()[1]) < since:
-            pass
-    except OSError:
-        cut[name] += 1
-print(*(f"{name}: {count} of 30 were cut" for name, count in cut.items() if count > 4), flush=True)
-"""
-"""Opens streams to all backends, and checks that they still carry data, except the streams of one backend. A few
-streams may be cut, because a change of the backends can map them to another backend."""
-JUDGE = """
-import collections, select, socket, sys, time
-wanted, mac = socket.inet_aton(sys.argv[1]), bytes.fromhex(sys.argv[2].replace(":", ""))
-s = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-s.bind(("eth0", 0x806))
-answers, asked = collections.defaultdict(set), 30
-print("up", flush=True)
-while not select.select([sys.stdin], [], [], 0)[0]:
-    asked = 30 + (asked - 29) % 150  # each request has a unique, unused sender address; replies carry it
-    if asked in answers:
-        del answers[asked]
-    sender = wanted[:3] + bytes([asked])
-    s.send(b"\\xff" * 6 + mac + b"\\x08\\x06\\0\\x01\\x08\\0\\x06\\x04\\0\\x01" + mac + sender + bytes(6) + wanted)
-    until = time.monotonic() + 0.02
-    while (left := until - time.monotonic()) > 0 and select.select([s], [], [], left)[0]:
-        frame = s.recv(100)
-        if frame[20:22] == b"\\0\\x02" and frame[28:32] == wanted:
-            question = answers[frame[41]]
-            question.add(frame[22:28].hex(":"))
-            if len(question) > 1:
-                print("answered twice:", *sorted(question), flush=True)
-print("end", flush=True)
-"""
-"""Sends ARP requests for an address continuously, and reports each request that gets replies from two MACs."""
+SERVE = read_script("tcp/identity_server")
+ASK = read_script("tcp/repeat_read")
+SEND = read_script("tcp/timestamp_server")
+HEAR = read_script("tcp/timestamp_clients")
+JUDGE = read_script("packets/detect_double_arp")
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.lab.world import TRUSTED, World, world
+from tests.scripts import read_script
 from weave.api.client import Client
 from weave.errors import WeaveError
 from weave.lab import kernel, probes
@@ -19,56 +20,10 @@ from weave.lab.names import namespace
 READY_S = 60.0
 """A controller enforces within a second of its start; a busy machine may take much longer."""
 
-PUSH = """
-import socket, sys, time
-s = socket.create_server(("0.0.0.0", int(sys.argv[1])))
-while True:
-    c, _ = s.accept()
-    try:
-        while True:
-            c.sendall(b"x")
-            time.sleep(0.01)
-    except OSError:
-        c.close()
-"""
-"""A service that talks for ever to whoever connected."""
-
-PULL = """
-import socket, sys
-c = socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=10)
-c.settimeout(2)
-print("connected", flush=True)
-try:
-    while c.recv(65536):
-        pass
-except TimeoutError:
-    print("silence", flush=True)
-"""
-"""A client that listens until nothing comes for two seconds."""
-
-SHOUT = """
-import socket, sys, time
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-print("shouting", flush=True)
-while True:
-    try:
-        s.sendto(b"forbidden", (sys.argv[1], int(sys.argv[2])))
-    except OSError:
-        pass
-    time.sleep(0.002)
-"""
-"""Sends datagrams without pause, whatever becomes of them."""
-
-HEAR = """
-import socket, sys
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-s.bind(("0.0.0.0", int(sys.argv[1])))
-print("listening", flush=True)
-while True:
-    data, peer = s.recvfrom(64)
-    print(peer[0], flush=True)
-"""
-"""Prints whom it hears, datagram by datagram."""
+PUSH = read_script("tcp/byte_stream_server")
+PULL = read_script("tcp/read_until_silence")
+SHOUT = read_script("udp/send_forever")
+HEAR = read_script("udp/print_sources")
 
 
 @dataclass(slots=True)

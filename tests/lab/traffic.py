@@ -8,26 +8,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.lab.world import World
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
 OUTSIDE = str(underlay_address(2))
 """The host h2 itself, as an external client."""
 _ports = count(7000)
-TALK = """
-import os, socket, sys, time
-c = socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=20)
-c.settimeout(20)
-print("connected", flush=True)
-sent = 0
-while not os.path.exists(sys.argv[3]):
-    c.sendall(b"x" * 64)
-    assert len(c.recv(64, socket.MSG_WAITALL)) == 64
-    sent += 1
-    time.sleep(0.005)
-print(sent)
-"""
-"""Sends and gets back small messages over one connection until a file appears, and prints how many."""
+TALK = read_script("tcp/echo_until_stopped")
 
 
 @contextmanager

@@ -12,6 +12,7 @@ import pytest
 
 from store.advice import DatabaseFile
 from store.database import Database
+from tests.scripts import read_script
 
 from .writer import WORKERS
 
@@ -73,29 +74,7 @@ def test_a_killed_owner_leaves_no_lock(nest: subprocess.Popen[str], tmp_path: Pa
     Database(DatabaseFile(str(tmp_path / "weave.db"))).close()
 
 
-FULL_DISK = """
-import resource, sys
-from pathlib import Path
-from store.advice import DatabaseFile
-from store.changes import Put
-from store.database import Database
-from store.errors import StoreFailed
-database = Database(DatabaseFile(sys.argv[1]))
-resource.setrlimit(resource.RLIMIT_FSIZE, (300_000, resource.RLIM_INFINITY))
-number = 0
-try:
-    while True:
-        database.commit([[Put("t", b"%d" % number, bytes(5000))]])
-        number += 1
-except StoreFailed as exc:
-    print(number, exc)
-resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-try:
-    database.commit([[Put("t", b"later", b"")]])
-except StoreFailed:
-    print(len(database.read("t")))
-    database.close()
-"""
+FULL_DISK = read_script("processes/fill_store")
 
 
 def test_a_disk_that_is_full_stops_the_store_and_loses_nothing(tmp_path: Path) -> None:

@@ -21,6 +21,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from tests.lab.world import Box, World, world
+from tests.scripts import read_script
 from weave.errors import EnvironmentFailure
 from weave.lab import kernel
 from weave.lab.names import namespace, underlay_address
@@ -203,11 +204,7 @@ def resident(net: World, host: str) -> int:
     return int(next(line.split()[1] for line in status.splitlines() if line.startswith("VmRSS:")))
 
 
-GET = """
-import urllib.request
-with urllib.request.urlopen("http://127.0.0.1:6782/metrics", timeout=10) as answer:
-    print(answer.read().decode())
-"""
+GET = read_script("http/get_local_metrics")
 
 
 def main() -> int:

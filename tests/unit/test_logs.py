@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.scripts import read_script
 from weave.logs import JournalFormatter, JsonFormatter, RateLimit, TextFormatter, fields
 
 
@@ -68,24 +69,11 @@ def test_json_in_the_journal_is_still_json():
     ],
 )
 def test_a_process_detects_whether_it_logs_to_the_journal(is_journal, words, tmp_path):
-    body = """
-import logging
-from weave import logs
-from weave.system import process
-from weave.errors import LocalError
-
-def body():
-    logs.configure("info", "text")
-    logging.getLogger("weave.test").warning("odd")
-    raise LocalError("cannot do it")
-
-process.run("weave", body)
-"""
     with (tmp_path / "log").open("w+") as file:
         status = os.fstat(file.fileno())
         stream = f"{status.st_dev}:{status.st_ino if is_journal else status.st_ino + 1}"
         done = subprocess.run(
-            [sys.executable, "-c", body],
+            [sys.executable, "-c", read_script("processes/warn_and_fail")],
             stderr=file,
             env={**os.environ, "JOURNAL_STREAM": stream},
             check=False,

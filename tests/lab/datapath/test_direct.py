@@ -13,6 +13,7 @@ from ipaddress import ip_address
 import pytest
 
 from tests.lab.world import LAB, World, world
+from tests.scripts import read_script
 from weave.addresses import mac_bytes
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_mac
@@ -32,20 +33,8 @@ table bridge blocked {
 """
 
 
-LISTEN = """
-import socket
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-s.bind(("", 5555))
-s.settimeout(10)
-print("ready")
-print(s.recv(100).decode())
-"""
-SEND = """
-import socket, sys
-s = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
-s.sendto(bytes.fromhex(sys.argv[2]), (sys.argv[1], 0x0800))
-"""
-"""Sends a frame by a port of the switch."""
+LISTEN = read_script("udp/receive_one")
+SEND = read_script("packets/send_frame")
 
 
 @pytest.fixture(scope="module")

@@ -11,6 +11,7 @@ import pytest
 
 from tests.lab.datapath.test_sleeve import LOSE, TRANSFER
 from tests.lab.world import LAB, World, names_of, world
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
 
@@ -115,12 +116,7 @@ def broadcast_arrives_once(net: World) -> None:
     assert (len(two.lines), len(three.lines)) == (1, 1)
 
 
-SHOUT = """
-import socket
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-s.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-s.sendto(b"once", ("10.47.255.255", 5555))
-"""
+SHOUT = read_script("udp/broadcast_once")
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from subprocess import Popen
 import pytest
 
 from tests.lab.world import LAB, SILENCE_S, World, names_of, world
+from tests.scripts import read_script
 from weave.lab import probes
 
 pytestmark = LAB
@@ -19,30 +20,8 @@ pytestmark = LAB
 GROUP, LINK_GROUP, GROUP6 = "239.1.2.3", "224.0.0.251", "ff15::8123:4567"
 MAC, MAC6 = "01:00:5e:01:02:03", "33:33:81:23:45:67"
 
-MEMBER = """
-import socket, struct, sys
-group = sys.argv[1]
-six = ":" in group
-s = socket.socket(socket.AF_INET6 if six else socket.AF_INET, socket.SOCK_DGRAM)
-s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-s.bind((group, 5555, 0, socket.if_nametoindex("ethwe")) if six else (group, 5555))
-if six:
-    s.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP,
-                 socket.inet_pton(socket.AF_INET6, group) + struct.pack("=I", socket.if_nametoindex("ethwe")))
-else:
-    s.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP,
-                 struct.pack("=4s4xI", socket.inet_aton(group), socket.if_nametoindex("ethwe")))
-print("member", flush=True)
-while True:
-    print(s.recv(1000).decode(), flush=True)
-"""
-SEND = """
-import socket, sys
-for group in sys.argv[2:]:
-    six = ":" in group
-    s = socket.socket(socket.AF_INET6 if six else socket.AF_INET, socket.SOCK_DGRAM)
-    s.sendto(sys.argv[1].encode(), (group, 5555, 0, socket.if_nametoindex("ethwe")) if six else (group, 5555))
-"""
+MEMBER = read_script("udp/multicast_member")
+SEND = read_script("udp/multicast_send")
 
 
 @pytest.fixture(scope="module")

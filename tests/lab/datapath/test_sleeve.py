@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.world import LAB, SECRET, World, fresh, names_of
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
 from weave.net.sleeve.control.messages import Keys, MessageReader, Status, frame
@@ -32,47 +33,10 @@ RECOVERY_S = 2.0
 PING_INTERVAL_S = 0.02
 HOSTS = ("h1", "h2", "h3")
 
-LISTEN = """
-import socket, struct, sys
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-s.bind(("", 5555))
-s.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP,
-             struct.pack("4s4s", socket.inet_aton("239.1.2.3"), socket.inet_aton(sys.argv[1])))
-s.settimeout(10)
-print("ready", flush=True)
-print(s.recv(1000).decode(), flush=True)
-"""
-SHOUT = """
-import socket, sys
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-s.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-s.sendto(sys.argv[2].encode(), (sys.argv[1], 5555))
-"""
-TRANSFER = """
-import socket, sys
-c = socket.create_connection((sys.argv[1], 7000), timeout=20)
-c.settimeout(20)
-block = (sys.argv[2] * 100).encode()
-total = 0
-for _ in range(200):
-    c.sendall(block)
-    total += len(c.recv(len(block), socket.MSG_WAITALL))
-print(total)
-"""
-GARBAGE = """
-import os, random, socket, sys
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-rng = random.Random(1)
-kinds = bytes(range(8))
-for number in range(20000):
-    size = rng.choice((0, 1, 15, 16, 17, 60, 76, 136, 1000, 1472))
-    data = os.urandom(size)
-    if size and number % 2:
-        data = bytes([rng.choice(kinds)]) + data[1:]
-    s.sendto(data, (sys.argv[1], 6783))
-print("sent")
-"""
+LISTEN = read_script("udp/receive_one_multicast")
+SHOUT = read_script("udp/send_broadcast")
+TRANSFER = read_script("tcp/bulk_echo_client")
+GARBAGE = read_script("malformed/sleeve_datagrams")
 
 
 @pytest.fixture(scope="module")
@@ -518,7 +482,7 @@ def test_connections_survive_a_change_of_trust(net: World, tmp_path: Path) -> No
     with (
         dump(net, "h2", tmp_path) as wire,
         probes.background(net.lab, "c2", sys.executable, "-ISc", probes.ECHO, "7001"),
-        probes.background(net.lab, "c1", sys.executable, "-ISc", LONG, addresses["c2"]) as talk,
+        probes.background(net.lab, "c1", sys.executable, "-ISc", LONG, addresses["c2"], MARK) as talk,
     ):
         assert talk.stdout is not None
         assert talk.stdout.readline() == "talking\n"
@@ -544,18 +508,4 @@ def test_connections_survive_a_change_of_trust(net: World, tmp_path: Path) -> No
     assert talk.returncode == -signal.SIGKILL
 
 
-LONG = f"""
-import socket, sys, time
-while True:
-    try:
-        c = socket.create_connection((sys.argv[1], 7001), timeout=30)
-        break
-    except ConnectionRefusedError:
-        time.sleep(0.05)
-c.settimeout(30)
-print("talking", flush=True)
-while True:
-    c.sendall({MARK!r}.encode())
-    assert len(c.recv({len(MARK)}, socket.MSG_WAITALL)) == {len(MARK)}
-    time.sleep(0.01)
-"""
+LONG = read_script("tcp/endless_echo_client")

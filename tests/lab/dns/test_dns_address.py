@@ -8,17 +8,12 @@ from pathlib import Path
 import pytest
 
 from tests.lab.world import LAB, World, world
+from tests.scripts import read_script
 
 pytestmark = LAB
 RESOLVER = Path(__file__).parents[1] / "resolver.py"
 FIRST, SECOND = "169.254.253.53", "169.254.253.54"
-BIND_PORT_53 = """
-import socket, sys
-tcp, udp = socket.create_server(("0.0.0.0", 53)), socket.socket(type=socket.SOCK_DGRAM)
-udp.bind(("0.0.0.0", 53))
-print("bound", flush=True)
-sys.stdin.read()
-"""
+BIND_PORT_53 = read_script("dns/bind_port_53")
 PUBLISH_PORT_53 = "add table ip published; " + "; ".join(
     f"add chain ip published {hook} {{ type nat hook {hook} priority -100; }}; add rule ip published {hook} "
     "fib daddr type local meta l4proto { tcp, udp } th dport 53 dnat to 127.0.0.9:9"

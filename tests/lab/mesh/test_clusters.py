@@ -20,18 +20,14 @@ import pytest
 from tests.lab.policy import Controllers
 from tests.lab.releases import weave_release
 from tests.lab.world import LAB, World, fresh
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address, underlay_mac
 from weave.lab.state import HostState, LabState, directory
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("haproxy")]
-HTTP_STATUS = """
-import http.client, sys
-connection = http.client.HTTPConnection(sys.argv[1], 8080, timeout=5)
-connection.request(sys.argv[2], "/")
-print(connection.getresponse().status)
-"""
+HTTP_STATUS = read_script("http/print_status")
 HUB = str(underlay_address(1))
 SITES = {"h2": ("west", "192.168.1.2"), "h3": ("west", "192.168.1.3"), "h4": ("east", "192.168.1.2")}
 GATEWAYS = {"west": 101, "east": 102}
@@ -44,24 +40,9 @@ OPTIONS = {
 }
 MASQUERADE = """table ip nat { chain leaving {
   type nat hook postrouting priority 100; oifname "eth0" masquerade fully-random; }; }"""
-SHOW_CLIENT = """
-import contextlib, socket
-server = socket.create_server(("", 7000))
-print("up", flush=True)
-while True:
-    connection, (client, _) = server.accept()
-    with connection, contextlib.suppress(ConnectionError):  # a probe resets its connection
-        connection.sendall(client.encode())
-"""
+SHOW_CLIENT = read_script("tcp/client_address_server")
 ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 5).recv(99).decode())"
-EXPORT = """
-import os, socket, sys
-router, body = socket.socket(socket.AF_UNIX), sys.argv[1]
-router.connect(os.environ["WEAVE_SOCKET"])
-lines = ["POST /exports HTTP/1.1", "Host: localhost", f"Content-Length: {len(body)}", "", body]
-router.sendall("\\r\\n".join(lines).encode())
-assert b" 200 " in router.recv(999)
-"""
+EXPORT = read_script("router/post_exports")
 
 
 class SitesLab(Lab):

@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 from tests.lab.world import LAB
+from tests.scripts import read_script
 
 pytestmark = LAB
 SETUP = """
@@ -14,12 +15,7 @@ ip address add fd00::2/64 dev eth0 nodad valid_lft 900 preferred_lft 900
 ip address add fd00::3/64 dev eth1  # stays tentative, because the link is down
 exec "$0" -c "$1"
 """
-LIST = """
-from weave.net.host.inspection import addresses_by_stability
-from weave.netlink.connection import Netlink
-with Netlink() as netlink:
-    print(*addresses_by_stability(netlink, ()))
-"""
+LIST = read_script("router/list_stable_addresses")
 
 
 def test_static_addresses_rank_before_dynamic_and_deprecated_addresses() -> None:

@@ -16,6 +16,7 @@ from ipaddress import ip_interface
 import pytest
 import trio
 
+from tests.scripts import read_script
 from weave.errors import EnvironmentFailure
 from weave.net import Datapath, DatapathConfig, Endpoint, Remote
 from weave.net.host.namespace import run_in_netns
@@ -444,23 +445,7 @@ async def test_devices_of_former_options_are_removed(net: Underlay) -> None:
         assert names(host.place) == {"lo", "u0", "vxlan-4789"}
 
 
-CHURN = """
-import sys, trio
-from pathlib import Path
-from functools import partial
-from ipaddress import ip_interface
-from weave.net import AttachRequest, Datapath, DatapathConfig
-from weave.names import PeerName
-host, inside = int(sys.argv[1]), Path(f"/proc/self/fd/{sys.argv[2]}")
-async def main():
-    async with Datapath.open(DatapathConfig(PeerName("02:00:00:00:00:01")), netns=host) as path:
-        print("open", flush=True)
-        for n in range(1, 250):
-            await path.attach(AttachRequest(f"c{n}", inside, (ip_interface(f"10.32.1.{n}/12"),), interface=f"e{n}"))
-            if n % 3 == 0:
-                await path.detach(f"c{n}", f"e{n}")
-trio.run(main)
-"""
+CHURN = read_script("router/attach_churn")
 
 
 @pytest.mark.parametrize("seed", range(4))

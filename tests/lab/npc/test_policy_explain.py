@@ -18,6 +18,7 @@ from click.testing import CliRunner
 
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB
+from tests.scripts import read_script
 from weave.cli.app import weave
 from weave.features.flows.collector import flows_file
 from weave.lab import probes
@@ -25,13 +26,7 @@ from weave.lab import probes
 pytestmark = LAB
 SHUT = policy("shut", "web", ingress=[])
 PORT = 82
-ACCEPT = """
-import socket, sys
-s = socket.create_server(("::", int(sys.argv[1])), family=socket.AF_INET6, dualstack_ipv6=True)
-print("up", flush=True)
-while True:
-    s.accept()[0].close()
-"""
+ACCEPT = read_script("tcp/accept_and_close")
 OPEN = policy("shut", "web", ingress=[from_app("shop")])
 
 

@@ -14,86 +14,17 @@ import pytest
 
 from tests.lab.policy import Controllers, controllers
 from tests.lab.world import LAB
+from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.names import namespace
 
 pytestmark = LAB
 OUTSIDE = "198.18.0.0/15"
 
-SERVER = """
-import ipaddress, socket, socketserver, sys, threading
-from dnslib import QTYPE, RR, A, CNAME
-from dnslib.server import DNSLogger, DNSServer
-
-class Names:
-    def resolve(self, request, handler):
-        reply, name = request.reply(), str(request.q.qname).rstrip(".")
-        first = name.partition(".")[0]
-        if request.q.qtype != QTYPE.A:
-            return reply
-        if first.startswith("alias"):
-            reply.add_answer(RR(name, QTYPE.CNAME, ttl=1, rdata=CNAME("n1.cdn.example")))
-            reply.add_answer(RR("n1.cdn.example", QTYPE.A, ttl=1, rdata=A("198.18.1.1")))
-        count = 300 if first.startswith("many") else 1
-        if count > 1 and handler.protocol == "udp":
-            reply.header.tc = 1
-            return reply
-        if first[0] in "nm":
-            start = int(ipaddress.ip_address("198.18.0.0")) + int("".join(filter(str.isdigit, first)) or 0)
-            for number in range(count):
-                reply.add_answer(RR(name, QTYPE.A, ttl=1, rdata=A(str(ipaddress.ip_address(start + number)))))
-        return reply
-
-for tcp in (False, True):
-    DNSServer(Names(), address="127.0.0.1", port=53, tcp=tcp, logger=DNSLogger("-request,-reply")).start_thread()
-listener = socket.create_server(("0.0.0.0", 8080), backlog=1000)
-print("ready", flush=True)
-while True:
-    connection, _ = listener.accept()
-    threading.Thread(target=lambda c: [c.sendall(part) for part in iter(lambda: c.recv(100), b"")], args=(connection,),
-                     daemon=True).start()
-"""
-
-CONNECT = """
-import socket, sys
-for name in sys.argv[1:]:
-    try:
-        for attempt in range(3):
-            try:
-                found = socket.getaddrinfo(name, 8080, socket.AF_INET, socket.SOCK_STREAM)
-                break
-            except socket.gaierror:
-                if attempt == 2:
-                    raise
-        for *_, address in (found[0], found[-1]):
-            socket.create_connection(address, timeout=1).close()
-        print("open", flush=True)
-    except TimeoutError:
-        print("shut", flush=True)
-"""
-
-QUERY_BY_TCP = """
-import socket, sys
-from dnslib import DNSRecord
-server = socket.create_connection((sys.argv[1], 53), timeout=10)
-replies = server.makefile("rb")
-for name in sys.argv[2:]:
-    query = DNSRecord.question(name).pack()
-    server.sendall(len(query).to_bytes(2) + query)
-    print(len(DNSRecord.parse(replies.read(int.from_bytes(replies.read(2)))).rr))
-"""
-
-KEEP = """
-import socket, sys
-kept = socket.create_connection((sys.argv[1], 8080), timeout=3)
-print("connected", flush=True)
-for line in sys.stdin:
-    try:
-        kept.sendall(b"x")
-        print(kept.recv(1), flush=True)
-    except TimeoutError:
-        print("shut", flush=True)
-"""
+SERVER = read_script("dns/numbered_names_server")
+CONNECT = read_script("dns/resolve_and_connect")
+QUERY_BY_TCP = read_script("dns/query_over_tcp")
+KEEP = read_script("tcp/echo_on_input")
 
 
 def names(*domains: str) -> dict[str, object]:

@@ -16,39 +16,15 @@ import pytest
 from tests.lab.policy import Controllers, controllers
 from tests.lab.web import ASK, CONNECT, GREET, HEAR, INSIST, KEEP, SERVE, address, program
 from tests.lab.world import LAB
+from tests.scripts import read_script
 
 pytestmark = [*LAB, pytest.mark.needs("haproxy")]
 
 OUTSIDE = "198.18.0.0/15"
 NAMES = {"api.example": "198.18.0.1", "evil.example": "198.18.0.2"}
 
-RESOLVE = f"""
-import time
-from dnslib import QTYPE, RR, A
-from dnslib.server import DNSLogger, DNSServer
-
-class Names:
-    def resolve(self, request, handler):
-        reply, name = request.reply(), str(request.q.qname).rstrip(".")
-        if request.q.qtype == QTYPE.A and name in {NAMES}:
-            reply.add_answer(RR(name, QTYPE.A, ttl=1, rdata=A({NAMES}[name])))
-        return reply
-
-DNSServer(Names(), address="127.0.0.1", port=53, logger=DNSLogger("-request,-reply")).start_thread()
-print("ready", flush=True)
-time.sleep(3600)
-"""
-
-CLAIM = """
-import socket, sys
-try:
-    with socket.create_connection((sys.argv[1], 80), timeout=1) as connection:
-        connection.sendall(b"GET /open/a HTTP/1.1\\r\\nHost: api.example\\r\\n\\r\\n")
-        print(connection.recv(100) or "closed")
-except OSError:
-    print("closed")
-"""
-"""Asks some server as if it had another name."""
+RESOLVE = read_script("dns/static_server")
+CLAIM = read_script("http/request_with_foreign_host")
 
 POLICY: dict[str, Any] = {
     "apiVersion": "cilium.io/v2",
@@ -93,7 +69,7 @@ def running(tmp_path_factory: pytest.TempPathFactory, noted: Path) -> Iterator[C
             world.container("h1", name, "--label", f"app={name}")
             world.inside(name, "ip", "route", "add", OUTSIDE, "via", bridge[0]["addr_info"][0]["local"])
         with (
-            program(made, "h1", "", RESOLVE) as (_, names),
+            program(made, "h1", "", RESOLVE, json.dumps(NAMES)) as (_, names),
             program(made, "h2", "", SERVE, str(noted)) as (_, web),
             program(made, "h2", "", HEAR) as (_, tls),
         ):

@@ -13,54 +13,17 @@ from typing import Any
 import pytest
 
 from tests.lab.world import LAB, SECRET, World, names_of, world
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
 pytestmark = LAB
 RANGES = "10.77.0.0/16,fd00:77::/64"
 PORT = 5432
-SERVE = """
-import socket, sys, threading
-def datagrams():
-    s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
-    s.bind(("::", int(sys.argv[1])))
-    while True:
-        data, client = s.recvfrom(2048)
-        s.sendto(data, client)
-threading.Thread(target=datagrams, daemon=True).start()
-s = socket.create_server(("::", int(sys.argv[1])), family=socket.AF_INET6, dualstack_ipv6=True, backlog=512)
-print("up", flush=True)
-while True:
-    c, _ = s.accept()
-    c.sendall(c.recv(100))
-    c.close()
-"""
-CONNECT = """
-import socket, sys
-for _ in range(int(sys.argv[3])):
-    with socket.create_connection((sys.argv[1], int(sys.argv[2])), timeout=10) as c:
-        c.sendall(b"x" * 100)
-        assert c.recv(100)
-"""
-TALK = """
-import socket, sys
-for _ in range(int(sys.argv[3])):
-    family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as s:
-        s.settimeout(10)
-        s.connect((sys.argv[1], int(sys.argv[2])))
-        s.send(b"x")
-        assert s.recv(10)
-"""
-SCAN = """
-import socket, sys
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-for port in range(1, 40000):
-    try:
-        s.sendto(b"x", (sys.argv[1], port))
-    except ConnectionRefusedError:
-        pass
-"""
+SERVE = read_script("tcp/dual_stack_echo_server")
+CONNECT = read_script("tcp/repeat_echo")
+TALK = read_script("udp/repeat_echo")
+SCAN = read_script("udp/many_ports")
 
 
 @pytest.fixture(scope="module")

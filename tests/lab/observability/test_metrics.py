@@ -3,30 +3,12 @@
 from collections.abc import Mapping
 
 from tests.lab.world import LAB, World
+from tests.scripts import read_script
 
 pytestmark = LAB
-GET = """
-import sys, urllib.request
-with urllib.request.urlopen("http://127.0.0.1:6782" + sys.argv[1], timeout=5) as answer:
-    print(answer.status, answer.headers["Content-Type"])
-    print(answer.read().decode(), end="")
-"""
-POST = """
-import sys, urllib.error, urllib.request
-try:
-    print(urllib.request.urlopen("http://127.0.0.1:6782" + sys.argv[1], b"", timeout=5).status)
-except urllib.error.HTTPError as exc:
-    print(exc.code)
-    exc.close()
-"""
-KNOCK = """
-import socket, sys
-try:
-    socket.create_connection((sys.argv[1], 6782), timeout=1)
-    print("open")
-except OSError as exc:
-    print(type(exc).__name__)
-"""
+GET = read_script("http/get_local_status")
+POST = read_script("http/post_local_status")
+KNOCK = read_script("tcp/connect_status_port")
 
 
 def scrape(shared: World, host: str) -> Mapping[str, float]:

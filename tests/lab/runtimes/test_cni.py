@@ -21,6 +21,7 @@ import pytest
 from tests.conformance.cni.plugin import Container, Plugin, container, nothing_leaks, sweep_namespaces
 from tests.conformance.cni.plugins import REFERENCE, SHIM, install_program
 from tests.lab.world import LAB, Box, World, world
+from tests.scripts import read_script
 from weave.controllers.cni.spool import ALIVE, DIRECTORY, file_name
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace
@@ -29,13 +30,7 @@ pytestmark = LAB
 VERSION = "1.1.0"
 OUTSIDE = UNDERLAY.network_address + 252
 """An address of the underlay that knows nothing of containers."""
-WHO_IS_THERE = """
-import socket, sys
-server = socket.create_server((sys.argv[1], 7000))
-server.settimeout(20)
-print("ready", flush=True)
-print(server.accept()[1][0], flush=True)
-"""
+WHO_IS_THERE = read_script("tcp/print_first_client")
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,7 @@ import pytest
 
 from tests.lab.dockerd import HOSTS, IMAGE, VERSIONS, DockerHosts, docker_hosts
 from tests.lab.world import LAB
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
@@ -49,18 +50,7 @@ NAME_SERVER = str(underlay_address(2))
 RESOLVED = "127.0.0.53"
 """Newer versions of Docker ask systemd-resolved, older ones its name server."""
 OUTSIDE = "192.0.2.77"
-SERVE_NAMES = """
-import socket, sys
-server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-server.bind((sys.argv[1], 53))
-while True:
-    query, client = server.recvfrom(512)
-    end = 12 + query[12:].index(0) + 5
-    found = query[end - 4:end] == bytes([0, 1, 0, 1]) and b"www" in query
-    head = query[:2] + bytes([0x81, 0x80 if found else 0x83, 0, 1, 0, found, 0, 0, 0, 0])
-    record = bytes([0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4]) + socket.inet_aton(sys.argv[2])
-    server.sendto(head + query[12:end] + (record if found else b""), client)
-"""
+SERVE_NAMES = read_script("dns/www_server")
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -22,6 +22,7 @@ from tests.conformance.cni.plugins import SHIM
 from tests.lab.busybox import BUSYBOX, rootfs
 from tests.lab.releases import release
 from tests.lab.world import LAB, World, world
+from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.names import namespace
 
@@ -221,25 +222,8 @@ def test_the_example_works_with_compose(podman: Podman) -> None:
         compose("down")
 
 
-UDP_ECHO = """
-import socket
-server = socket.socket(type=socket.SOCK_DGRAM)
-server.bind(("", 53))
-while True:
-    client = server.recvfrom(9)[1]
-    server.sendto(client[0].encode(), client)
-"""
-UDP_QUERY = """
-import socket, sys
-client = socket.socket(type=socket.SOCK_DGRAM)
-client.bind(("", 40000))
-client.settimeout(0.3)
-client.sendto(b"?", (sys.argv[1], 53))
-try:
-    print(client.recv(99).decode())
-except OSError:
-    pass
-"""
+UDP_ECHO = read_script("udp/client_address_server")
+UDP_QUERY = read_script("udp/query_from_fixed_port")
 
 
 @contextmanager

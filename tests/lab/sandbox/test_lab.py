@@ -8,20 +8,14 @@ from collections.abc import Iterator
 import pytest
 
 from tests.lab.world import LAB
+from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.lab import Lab, all_labs, temporary
 from weave.lab.names import UNDERLAY, namespace
 from weave.lab.state import directory
 
 pytestmark = LAB
-CRASH = """
-import os, signal
-from weave.lab.lab import temporary
-with temporary("crash") as lab:
-    lab.up(1)
-    print(lab.name, flush=True)
-    os.kill(os.getpid(), signal.SIGKILL)
-"""
+CRASH = read_script("router/crash_with_lab")
 
 
 @pytest.fixture(scope="module")

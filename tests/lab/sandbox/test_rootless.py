@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.world import LAB
+from tests.scripts import read_script
 from weave.lab.lab import all_labs, temporary
 from weave.lab.names import UNDERLAY
 from weave.lab.probes import wait_for
@@ -15,20 +16,7 @@ from weave.net.sleeve.io.tap import has_tap
 
 pytestmark = LAB
 UNPRIVILEGED = ("setpriv", "--bounding-set=-sys_admin,-net_admin", "--inh-caps=-all")
-START_PROXY = """
-import os, pathlib, subprocess, sys, trio
-from weave.lab.probes import wait_for
-from weave.npc.http.namespace import start_proxy
-from weave.npc.http.proxy import HttpProxy
-
-subprocess.run(["ip", "link", "add", "weave", "type", "bridge"], check=True)
-proxy = HttpProxy(pathlib.Path(sys.argv[1]), "weave", print, print)
-proxy._write_files()
-pid = trio.run(start_proxy, "weave", "02:00:00:00:01:01", 1500, "02:00:00:00:01:02", proxy.directory).pid
-wait_for(lambda: trio.run(proxy._control.pid), bool, "haproxy does not start", 60)
-print(os.listdir(f"/proc/{pid}/root"), pathlib.Path(f"/proc/{pid}/status").read_text())
-"""
-"""Starts haproxy without the steering rules, which recent kernels forbid in a user namespace."""
+START_PROXY = read_script("router/start_http_proxy")
 
 
 def weave(*words: str, prefix: tuple[str, ...] = ()) -> "subprocess.CompletedProcess[str]":

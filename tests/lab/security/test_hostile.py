@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.lab.world import LAB, PASSWORD, TRUSTED, Report, World, names_of, world
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
@@ -16,58 +17,9 @@ pytestmark = LAB
 VICTIM, GONE = str(underlay_address(1)), str(underlay_address(3))
 RSS_GROWTH = 24 << 20
 """How much an attack may cost for good: buffers that the allocator keeps, pages of code used for the first time."""
-UNKNOWN_PEER = """
-import os, socket, sys, time
-sizes = [0, 1, 7, 8, 9, 64, 4096, 1 << 20]
-openings = [b"", b"weave", b"weave\\3\\3\\2", b"weave\\3\\3\\2\\1\\0\\40" + bytes(32), b"GET / HTTP/1.1\\r\\n\\r\\n"]
-for opening in openings:
-    for size in sizes:
-        s = socket.create_connection((sys.argv[1], 6783), timeout=5)
-        try:
-            s.sendall(opening + os.urandom(size))
-            s.shutdown(socket.SHUT_WR)
-            while s.recv(65536):
-                pass
-        except OSError:
-            pass
-        s.close()
-print("done")
-"""
-SILENT = """
-import socket, sys, time
-held = []
-for _ in range(200):
-    try:
-        held.append(socket.create_connection((sys.argv[1], 6783), timeout=2))
-    except OSError:
-        pass
-print(len(held), flush=True)
-time.sleep(60)
-"""
-DNS_NOISE = """
-import os, random, socket, struct, sys
-dice = random.Random(3)
-query = bytes.fromhex("12340100000100000000000002633105776561766505") + b"local" + bytes.fromhex("0000010001")
-u = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-for number in range(3000):
-    cut = dice.randrange(len(query))
-    mutated = bytearray(query)
-    mutated[cut] = dice.randrange(256)
-    for datagram in (dice.randbytes(dice.randrange(600)), query[:cut], bytes(mutated)):
-        u.sendto(datagram, (sys.argv[1], 53))
-for number in range(40):
-    t = socket.create_connection((sys.argv[1], 53), timeout=5)
-    try:
-        t.sendall([struct.pack(">H", 65535) + os.urandom(9000), struct.pack(">H", len(query)) + query[:5], b"\\0", b"",
-                   (struct.pack(">H", 40) + os.urandom(40)) * 50][number % 5])
-        t.shutdown(socket.SHUT_WR)
-        while t.recv(65536):
-            pass
-    except OSError:
-        pass
-    t.close()
-print("done")
-"""
+UNKNOWN_PEER = read_script("malformed/handshakes")
+SILENT = read_script("malformed/idle_connections")
+DNS_NOISE = read_script("malformed/dns_queries")
 
 
 @pytest.fixture(scope="module")

@@ -16,21 +16,14 @@ import pytest
 
 from tests.lab.datapath.test_sleeve import sleeve_pid, sleeved
 from tests.lab.world import LAB, SECRET, World, fresh, names_of
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
 
 pytestmark = LAB
 
 MARK = "nothing of this may ever be read on the wire"
-SHOUT = f"""
-import socket, sys, time
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-s.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-while True:
-    for target in ("10.47.255.255", "239.1.2.3", *sys.argv[1:]):
-        s.sendto({MARK!r}.encode(), (target, 5555))
-    time.sleep(0.01)
-"""
+SHOUT = read_script("udp/broadcast_forever")
 ARP = rb"\x08\x06\x00\x01\x08\x00\x06\x04\x00.{7}\x0a"
 """An ARP request or reply for the address of a container."""
 
@@ -81,13 +74,13 @@ def net() -> Iterator[World]:
 
 def test_no_plaintext_is_sent_at_startup_or_during_changes(net: World, tmp_path: Path) -> None:
     path = tmp_path / "wire.pcap"
-    with wire(net, path), probes.background(net.lab, "c1", sys.executable, "-ISc", SHOUT):
+    with wire(net, path), probes.background(net.lab, "c1", sys.executable, "-ISc", SHOUT, MARK):
         net.lab.up(3, options=SECRET)
         net.connected("h1", "h2", "h3")
         sleeved(net, "h1", "h2", "h3")
         net.container("h2", "c2")
         there = names_of(net.report("h2"))["c2"]
-        with probes.background(net.lab, "c1", sys.executable, "-ISc", SHOUT, there):
+        with probes.background(net.lab, "c1", sys.executable, "-ISc", SHOUT, MARK, there):
             net.until(lambda: net.reaches("c1", there), bool, "c2 is not reached")
             # the sleeve dies, the router dies, trust comes on one side only, the forwarding entries are flushed
             os.kill(sleeve_pid(net, "h1"), signal.SIGKILL)
@@ -115,7 +108,7 @@ def test_the_capture_detects_plaintext(net: World, tmp_path: Path) -> None:
     path = tmp_path / "wire.pcap"
     net.lab.kill("h1", signal.SIGTERM)
     net.lab.start("h1", options=(*SECRET, "--trusted-subnets=198.51.100.0/24"))
-    with wire(net, path), probes.background(net.lab, "c1", sys.executable, "-ISc", SHOUT):
+    with wire(net, path), probes.background(net.lab, "c1", sys.executable, "-ISc", SHOUT, MARK):
         net.lab.up(2, options=(*SECRET, "--trusted-subnets=198.51.100.0/24"))
         net.connected("h1", "h2")
         net.until(path.read_bytes, lambda data: MARK.encode() in data, "plain traffic is not seen")

@@ -8,6 +8,7 @@ import pytest
 
 from tests.lab.datapath.test_sleeve import command_of
 from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import UNDERLAY, namespace, underlay_address
 from weave.mesh.handshake.reasons import Reason
@@ -107,16 +108,7 @@ def test_container_frames_are_encrypted_unless_both_ends_trust_the_link(net: Wor
     assert net.inside("c3", "dig", "+short", "c1.weave.local.").split() == [addresses["c1"]], "names work all the same"
 
 
-FORGE = """
-import socket, struct, sys
-vxlan = struct.pack(">II", 0x08000000, 6784 << 8)
-arp = "0001080006040001" "0a0000000bad" "0a2f0001" "000000000000" "0a2f0001"
-frame = bytes.fromhex("ffffffffffff" "0a0000000bad" "0806" + arp)
-s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-for _ in range(20):
-    s.sendto(vxlan + frame, (sys.argv[1], 6784))
-print("sent")
-"""
+FORGE = read_script("packets/forged_vxlan")
 
 
 def test_vxlan_packets_of_unknown_hosts_are_dropped(net: World) -> None:

@@ -8,79 +8,16 @@ from contextlib import contextmanager
 import pytest
 
 from tests.lab.world import LAB, TRUSTED, Box, World, world
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
 pytestmark = LAB
-GRATUITOUS_ARP = """
-import socket, sys
-mine, stolen = bytes.fromhex(sys.argv[1].replace(":", "")), socket.inet_aton(sys.argv[2])
-raw = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-raw.bind(("ethwe", 0))
-arp = bytes.fromhex("0001080006040001") + mine + stolen + bytes(6) + stolen
-raw.send(b"\\xff" * 6 + mine + b"\\x08\\x06" + arp)
-"""
-FORGED = """
-import socket, struct, sys
-def checksum(data):
-    total = sum(struct.unpack(f">{len(data) // 2}H", data))
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return ~total & 0xFFFF
-sent, source_mac, victim_mac, source, victim, between = sys.argv[1:]
-udp = struct.pack(">4H", 7777, 7777, 14, 0) + b"forged"
-ends = socket.inet_aton(source) + socket.inet_aton(victim)
-head = struct.pack(">BBHHHBBH", 0x45, 0, 34, 1, 0, 64, 17, 0)
-head = head[:10] + struct.pack(">H", checksum(head + ends)) + ends
-macs = bytes.fromhex((victim_mac + source_mac).replace(":", ""))
-if sent == "vxlan":  # with an ordinary socket, to this host
-    frame = struct.pack(">B3xI", 8, 6784 << 8) + macs + b"\\x08\\x00" + head + udp
-    socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(frame, (between, 6784))
-else:  # with these octets between MACs and type
-    raw = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-    raw.bind(("ethwe", 0))
-    raw.send(macs + bytes.fromhex(between) + b"\\x08\\x00" + head + udp)
-"""
-ADVERTISEMENT = """
-import socket, struct, sys
-source_mac, victim_mac, source, victim, target, how = sys.argv[1:]
-ends = socket.inet_pton(socket.AF_INET6, source) + socket.inet_pton(socket.AF_INET6, victim)
-says = bytes.fromhex("8800000060000000") + socket.inet_pton(socket.AF_INET6, target)
-says += b"\\2\\1" + bytes.fromhex(source_mac.replace(":", ""))
-total = sum(struct.unpack(">36H", ends + struct.pack(">2I", len(says), 58) + says))
-while total >> 16:
-    total = (total & 0xFFFF) + (total >> 16)
-says = says[:2] + struct.pack(">H", ~total & 0xFFFF) + says[4:]
-options = bytes.fromhex("3a00010400000000")
-def fragment(at, more):
-    return struct.pack(">BBHI", 58, 0, at | more, 7)
-packets = {
-    "openly": [(58, says)],
-    "behind options of each hop": [(0, options + says)],
-    "behind options of the destination": [(60, options + says)],
-    "in one fragment": [(44, fragment(0, 0) + says)],
-    "in fragments": [(44, fragment(0, 1) + says[:8]), (44, fragment(8, 0) + says[8:])],
-}
-raw = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-raw.bind(("ethwe", 0))
-for kind, body in packets[how]:
-    head = struct.pack(">IHBB", 6 << 28, len(body), kind, 255) + ends
-    raw.send(bytes.fromhex((victim_mac + source_mac).replace(":", "")) + b"\\x86\\xdd" + head + body)
-"""
-SAY = """
-import socket, sys
-socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(sys.argv[2].encode(), (sys.argv[1], 7777))
-"""
-RECEIVE = """
-import socket, sys
-heard = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-heard.bind(("", 7777))
-print("ready", flush=True)
-word = ""
-while word != "goodbye":
-    word = heard.recv(100).decode()
-    print(word, flush=True)
-"""
+GRATUITOUS_ARP = read_script("packets/gratuitous_arp")
+FORGED = read_script("packets/forged_datagram")
+ADVERTISEMENT = read_script("packets/neighbour_advertisement")
+SAY = read_script("udp/send_one")
+RECEIVE = read_script("udp/print_until_last")
 
 
 @pytest.fixture(scope="module")

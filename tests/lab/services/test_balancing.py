@@ -17,6 +17,7 @@ import pytest
 
 from tests.lab.policy import Controllers, from_app, policy
 from tests.lab.world import LAB, TRUSTED, World, peer, world
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import namespace
 
@@ -24,70 +25,11 @@ pytestmark = LAB
 CURL_TIMED_OUT = 28
 RANGES = "10.78.0.0/16,fd00:78::/64"
 WEBS = {"web1": "h1", "web2": "h2", "web3": "h3"}
-SERVE = """
-import json, socket, sys, threading
-served = {"tcp": 0, "udp": 0}
-def datagrams():
-    s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
-    s.bind(("::", 8080))
-    while True:
-        data, client = s.recvfrom(2048)
-        served["udp"] += 1
-        s.sendto(sys.argv[1].encode(), client)
-def talk(c):
-    with c:
-        while data := c.recv(100):
-            if data == b"count":
-                c.sendall(json.dumps(served).encode())
-                continue
-            served["tcp"] += data == b"new"
-            c.sendall(sys.argv[1].encode())
-threading.Thread(target=datagrams, daemon=True).start()
-s = socket.create_server(("::", 8080), family=socket.AF_INET6, dualstack_ipv6=True, backlog=512)
-print("up", flush=True)
-while True:
-    threading.Thread(target=talk, args=(s.accept()[0],), daemon=True).start()
-"""
-CONNECT = """
-import collections, json, os, socket, sys, time
-answers = collections.Counter()
-while sum(answers.values()) < int(sys.argv[2]) or (sys.argv[3:] and not os.path.exists(sys.argv[3])):
-    with socket.create_connection((sys.argv[1], 80), timeout=10) as c:
-        try:
-            c.sendall(b"new")
-            answers[c.recv(100).decode() or "cut"] += 1
-        except ConnectionError:
-            answers["cut"] += 1
-    time.sleep(0.001 * len(sys.argv[3:]))
-print(json.dumps(answers))
-"""
-"""Open so many connections, and more until a file appears; print who answered how many. One that cannot be opened ends
-it with an error; one that is `cut` had reached a server that ended."""
-KEEP = """
-import os, socket, sys, time
-answers = set()
-with socket.create_connection((sys.argv[1], 80), timeout=10) as c:
-    while not os.path.exists(sys.argv[2]):
-        c.sendall(b"old")
-        answers.add(c.recv(100).decode())
-        time.sleep(0.01)
-print(*answers)
-"""
-"""Ask over one connection until a file appears; print who answered."""
-TALK = """
-import socket, sys
-with socket.socket(socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET, socket.SOCK_DGRAM) as s:
-    s.settimeout(5)
-    s.connect((sys.argv[1], 53))
-    s.send(b"x")
-    print(s.recv(100).decode())
-"""
-COUNT = """
-import socket
-with socket.create_connection(("localhost", 8080), timeout=10) as c:
-    c.sendall(b"count")
-    print(c.recv(100).decode())
-"""
+SERVE = read_script("tcp/counting_backend")
+CONNECT = read_script("tcp/count_backends")
+KEEP = read_script("tcp/keep_backend")
+TALK = read_script("udp/query_backend")
+COUNT = read_script("tcp/read_backend_counts")
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.lab.world import LAB, TRUSTED, World, names_of, world
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 
@@ -35,21 +36,8 @@ TABLE = 100_000
 """The number of routes that the BGP router sends: a tenth of a full internet table."""
 TABLE_KIB = 8192
 """The limit of memory growth. Storing the received routes would take more."""
-SERVE = """
-import socket, sys
-server = socket.create_server(("0.0.0.0", 80))
-print("up", flush=True)
-while True:
-    client, peer = server.accept()
-    client.sendall(f"{sys.argv[1]} {peer[0]}".encode())
-    client.close()
-"""
-ASK = """
-import socket, sys
-for _ in range(int(sys.argv[3])):
-    with socket.create_connection((sys.argv[2], 80), 5, (sys.argv[1], 0)) as c:
-        print(c.makefile().read())
-"""
+SERVE = read_script("tcp/identity_server")
+ASK = read_script("tcp/repeat_read_from")
 
 HEAD = f"""
 router id {ROUTER};

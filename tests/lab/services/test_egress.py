@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from tests.lab.world import LAB, SETTLE_S, World
+from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 
@@ -23,75 +24,11 @@ FIXED = UNDERLAY.network_address + 240
 PORT = 8443
 HOSTS = ("h1", "h2")
 
-PROBE = """
-import json, socket, struct, sys, threading
-port, seen, kept = int(sys.argv[1]), set(), []
-frames = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(0x0800))
-frames.bind(("br0", 0))
-server = socket.create_server(("", port))
-
-def answer():
-    while True:
-        connection, peer = server.accept()
-        connection.sendall(peer[0].encode())
-        kept.append(connection)
-
-def watch():
-    while True:
-        packet, sender = frames.recvfrom(100)
-        start = (packet[0] & 15) * 4
-        is_weave = packet[9] in (6, 17) and struct.unpack(">H", packet[start + 2:start + 4])[0] == port
-        if is_weave and sender[2] != socket.PACKET_OUTGOING:
-            seen.add(socket.inet_ntoa(packet[12:16]))
-
-for work in (answer, watch):
-    threading.Thread(target=work, daemon=True).start()
-print("ready", flush=True)
-for _ in sys.stdin:
-    print(json.dumps(sorted(seen)), flush=True)
-    seen.clear()
-"""
-"""Tells each client its address, and for each line of input all sources of packets since the last one."""
-
-CALL = """
-import socket, sys
-with socket.create_connection((sys.argv[1], int(sys.argv[2])), 0.5) as connection:
-    connection.settimeout(0.5)
-    print(connection.recv(100).decode())
-"""
-
-STAY = """
-import socket, sys, time
-with socket.create_connection((sys.argv[1], int(sys.argv[2]))) as connection:
-    print(connection.recv(100).decode(), flush=True)
-    while True:
-        connection.send(b"x")
-        time.sleep(0.05)
-"""
-"""Sends until the connection ends."""
-
-ECHO = """
-import socket, sys
-tcp, udp = socket.create_server(("", 80)), socket.socket(type=socket.SOCK_DGRAM)
-udp.bind(("", 80))
-print("up", flush=True)
-udp.sendto(*udp.recvfrom(100))
-with tcp.accept()[0] as connection:
-    connection.sendall(connection.makefile("rb").read())
-"""
-"""Answers a datagram, and a client that has closed its half of the connection."""
-
-VISIT = """
-import socket, sys
-socket.setdefaulttimeout(10)
-udp = socket.socket(type=socket.SOCK_DGRAM)
-udp.sendto(b"udp", (sys.argv[1], 80))
-with socket.create_connection((sys.argv[1], 80)) as tcp:
-    print(udp.recv(100).decode(), flush=True)
-    tcp.sendall(sys.stdin.buffer.read())
-    tcp.shutdown(socket.SHUT_WR)
-    print(tcp.makefile().read())
-"""
+PROBE = read_script("packets/record_sources")
+CALL = read_script("tcp/read_quickly")
+STAY = read_script("tcp/read_and_keep_sending")
+ECHO = read_script("tcp/echo_once_server")
+VISIT = read_script("tcp/echo_once_client")
 
 
 class Probe:

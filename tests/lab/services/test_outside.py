@@ -12,6 +12,7 @@ import pytest
 
 from tests.lab.outside import ASK, CLIENT, HOSTS, MAC, SEND, SERVE, Outside, machine_outside
 from tests.lab.world import LAB, TRUSTED, world
+from tests.scripts import read_script
 from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
 from weave.lab import kernel, probes
 from weave.lab.names import namespace
@@ -24,36 +25,8 @@ ROUNDS = int(os.environ.get("WEAVE_OUTSIDE_ROUNDS", "2"))
 """The number of failovers; 20 take some minutes."""
 ROUTED_VIPS = {4: "198.18.0.50", 6: "fd00:18::50"}
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
-CLOSED_PORTS = """
-import socket, sys
-for port in range(10000, 20001, 1000):
-    s = socket.socket(type=socket.SOCK_DGRAM)
-    s.settimeout(1)
-    s.connect((sys.argv[1], port))
-    s.send(b"x")
-    try:
-        s.recv(1)
-    except ConnectionRefusedError:
-        pass
-print("refused")
-"""
-TOO_BIG = """
-import socket, struct, sys
-with socket.create_connection((sys.argv[1], 90), 2) as stream:
-    stream.recv(1)
-    family, (client, port, *_) = stream.family, stream.getsockname()
-    flow = socket.inet_pton(family, sys.argv[1]) + socket.inet_pton(family, client) + struct.pack(">HHI", 90, port, 0)
-    if family == socket.AF_INET:
-        body = struct.pack(">IBBHIBBH", 1400, 0x45, 0, 1500, 0x4000, 64, 6, 0) + flow
-        checksum = ~((0x0304 + sum(struct.unpack(">16H", body))) % 0xFFFF) & 0xFFFF
-        protocol, header = 1, struct.pack(">HH", 0x0304, checksum)
-    else:
-        body = struct.pack(">IIHBB", 1300, 6 << 28, 1460, 6, 64) + flow
-        protocol, header = 58, struct.pack(">HH", 0x0200, 0)  # the kernel computes the checksum
-    socket.socket(family, socket.SOCK_RAW, protocol).sendto(header + body, (sys.argv[1], 0))
-    stream.recv(1000), stream.recv(1000)
-"""
-"""Connects to a VIP, and sends it an ICMP "packet too big" error for that connection, as a router does."""
+CLOSED_PORTS = read_script("udp/expect_port_unreachable")
+TOO_BIG = read_script("packets/packet_too_big")
 
 
 @pytest.fixture(scope="module")

@@ -8,38 +8,14 @@ import pytest
 
 from tests.lab.releases import weave_release
 from tests.lab.world import LAB, TRUSTED, World, fresh
+from tests.scripts import read_script
 from tests.unit.kube.certificates import certificate
 from weave.lab import probes
 
 pytestmark = LAB
 BACKENDS = {"web1": "h1", "web2": "h2"}
-SERVE = """
-import socket, ssl, sys, threading, time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-class Handler(BaseHTTPRequestHandler):
-    def do_GET(self):
-        time.sleep(1.2 if self.path == "/slow" else 0)
-        self.send_response_only(200 if self.headers["Host"] == "shop.example" else 404)
-        self.end_headers()
-context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-context.load_cert_chain(sys.argv[2])
-https = ThreadingHTTPServer(("", 443), Handler, bind_and_activate=False)
-https.socket = context.wrap_socket(socket.create_server(("", 443)), server_side=True)
-threading.Thread(target=https.serve_forever, daemon=True).start()
-server = socket.create_server(("", 80))
-print("up", flush=True)
-while True:
-    with server.accept()[0] as client:
-        client.sendall(sys.argv[1].encode() + b"\\n" * 5)
-"""
-ASK = """
-import socket, sys
-for _ in range(30):
-    try:
-        print(socket.create_connection((sys.argv[1], 80), 5).recv(100).decode())
-    except OSError:
-        print("error")
-"""
+SERVE = read_script("http/tls_backend")
+ASK = read_script("tcp/read_30_times")
 
 
 @pytest.fixture(scope="module")

@@ -17,6 +17,7 @@ import pytest
 from tests.lab.outside import ASK, CLIENT, HOSTS, SEND, SERVE, Outside, machine_outside
 from tests.lab.releases import weave_release
 from tests.lab.world import LAB, TRUSTED, Box, World, fresh, world
+from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import namespace
 
@@ -35,23 +36,7 @@ TABLES = {
 }
 REPAIR_S = 1.0
 OLD_CHAINS = {"choose", "refuse", "retry", "arriving", "passing", "answers", "entering", "steer", "judge", "astray"}
-STREAM = """
-import socket, sys, threading, time
-socket.socket(type=socket.SOCK_DGRAM).sendto(b"x", (sys.argv[1], 9))
-connection = socket.create_connection((sys.argv[1], 81), 30)
-lines = connection.makefile()
-def send():  # after a failover, the client's next packet creates the SNAT entry on the new owner
-    while connection.send(b"x"):
-        time.sleep(0.1)
-threading.Thread(target=send, daemon=True).start()
-print(lines.readline().split()[0], flush=True)
-sys.stdin.readline()
-now = time.monotonic()
-while float(lines.readline().split()[1]) < now:
-    pass
-print("open")
-"""
-"""Sends a datagram and opens a stream. After a line of input, checks that the stream is still open."""
+STREAM = read_script("tcp/timestamp_client")
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from tests.conformance.cni.plugin import Container, Plugin, container, sweep_nam
 from tests.conformance.cni.plugins import SHIM
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB, Box
+from tests.scripts import read_script
 from weave.errors import EnvironmentFailure
 from weave.lab import kernel
 from weave.lab.names import SWITCH, UNDERLAY, namespace
@@ -33,20 +34,8 @@ UPLINK = "eth0"
 SERVICE = {4: "10.96.0.41", 6: "fd00:96::41"}
 FAMILIES = pytest.mark.parametrize("family", [4, 6], ids=["ipv4", "ipv6"])
 
-SERVE = """
-import socket, sys
-server = socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=True)
-print("ready", flush=True)
-while True:
-    client, peer = server.accept()
-    client.sendall(f"{sys.argv[1]} {peer[0].removeprefix('::ffff:')}".encode())
-    client.close()
-"""
-ASK = """
-import socket, sys
-client = socket.create_connection((sys.argv[1], int(sys.argv[2])), 2)
-print(client.makefile().read())
-"""
+SERVE = read_script("tcp/identity_server")
+ASK = read_script("tcp/read_once")
 PROXY = """
 table {ip} kube-proxy
 delete table {ip} kube-proxy
@@ -176,7 +165,7 @@ def plugin(running: Controllers, host: str, program: Path) -> Plugin:
 def serving(made: Container, name: str) -> Iterator[None]:
     with Box(str(made.netns)).running(sys.executable, "-ISuc", SERVE, name) as process:
         assert process.stdout is not None
-        assert process.stdout.readline() == "ready\n"
+        assert process.stdout.readline() == "up\n"
         yield
 
 

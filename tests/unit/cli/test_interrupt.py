@@ -6,15 +6,9 @@ import sys
 
 import pytest
 
-CODE = """
-import os, signal, sys, importlib.abc
-signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background ignores it
-class Interrupt(importlib.abc.MetaPathFinder):  # ctrl-c while modules are loaded
-    def find_spec(self, name, path, target=None):
-        if name in ("click", "weave.logs"):
-            os.kill(os.getpid(), signal.SIGINT)
-sys.meta_path.insert(0, Interrupt())
-"""
+from tests.scripts import read_script
+
+CODE = read_script("processes/interrupt_imports")
 
 
 @pytest.mark.slow

@@ -9,39 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests import programs
+from tests.scripts import read_script
 
-LEAKING_TESTS = """
-import pytest
-pytestmark = pytest.mark.lab
-
-@pytest.fixture(scope="session")
-def lab():
-    return []
-
-@pytest.fixture(scope="module")
-def services(lab):
-    return lab
-
-@pytest.fixture
-def broken_cleanup(services):
-    yield
-    services.append("left by a teardown")
-    raise OSError
-
-def test_fails(services):
-    services.append("left by a test")
-    assert False
-
-def test_after_failure(services, broken_cleanup):
-    assert services == []
-
-def test_after_failed_teardown(services):
-    assert services == []
-    services.append("shared")
-
-def test_after_success(services):
-    assert services == ["shared"]
-"""
+LEAKING_TESTS = read_script("processes/leaking_tests")
 
 
 def test_the_path_has_only_declared_programs() -> None:

@@ -18,6 +18,7 @@ from store.advice import DatabaseFile
 from store.changes import Put
 from store.database import Database
 from store.errors import StoreCorrupt, StoreFailed, StoreForeign, StoreLocked
+from tests.scripts import read_script
 
 from .harness import make_database, open_database, puts, rows
 
@@ -171,16 +172,7 @@ def test_a_second_owner_in_this_process_is_refused_at_once(path: Path) -> None:
     open_database(path).close()
 
 
-OPENER = """
-import sys
-from store.advice import DatabaseFile
-from store.database import Database
-from store.errors import StoreLocked
-try:
-    Database(DatabaseFile(sys.argv[1]))
-except StoreLocked as exc:
-    print(exc)
-"""
+OPENER = read_script("processes/open_store")
 
 
 @pytest.mark.slow

@@ -11,15 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.scripts import read_script
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
 from weave.cli.diagnosis import liveness
 
-LISTENER = """
-import socket, sys, time
-listener = socket.socket(socket.AF_UNIX); listener.bind(sys.argv[1]); listener.listen(); print("up", flush=True)
-time.sleep(60)
-"""
+LISTENER = read_script("processes/unresponsive_router")
 
 
 def test_a_healthy_mesh_is_ok(router: FakeControl, run: Run) -> None:

@@ -10,34 +10,15 @@ from typing import Any
 
 import pytest
 
+from tests.scripts import read_script
 from tests.unit.api.fake import ME
 from tests.unit.cli.conftest import Run
 from weave.cli.host import lifecycle
 from weave.config.settings import parse_settings
 
 ROOT = Path(__file__).parents[4]
-SERVES = """
-import os, sys, trio
-sys.path.insert(0, {root!r})
-from pathlib import Path
-from tests.unit.api.fake import FakeControl
-from weave.api.server.serve import serve
-async def main():
-    control = FakeControl(ready=False)
-    async with trio.open_nursery() as nursery:
-        await nursery.start(serve, control, Path(os.environ["WEAVE_SOCKET"]))
-        print("password", os.environ.get("WEAVE_PASSWORD"), "arguments", sys.argv[1:], flush=True)
-        await trio.sleep(0.2)
-        control.ready = True
-        await control.stopped.wait()
-        nursery.cancel_scope.cancel()
-trio.run(main)
-"""
-DIES = """
-import sys
-print("starting")
-sys.exit("weave router: port 6783 is taken; choose another with --port")
-"""
+SERVES = read_script("processes/fake_router")
+DIES = read_script("processes/failing_router")
 
 
 @pytest.fixture
@@ -55,6 +36,7 @@ def program(tmp_path: Path, socket_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(lifecycle, "_spawn", note)
     monkeypatch.setattr(lifecycle, "_command", lambda words: [sys.executable, str(script), *words])
     monkeypatch.setenv("WEAVE_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
     yield script
     for process in started:
         process.wait(10)
@@ -62,7 +44,7 @@ def program(tmp_path: Path, socket_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.slow
 def test_launch_waits_until_ready_and_prints_the_name(program: Path, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    program.write_text(SERVES.format(root=str(ROOT)))
+    program.write_text(SERVES)
     monkeypatch.setenv("WEAVE_PASSWORD", "secret")
     result = run("launch", "--nickname", "h1", "192.0.2.1")
     try:
@@ -116,7 +98,7 @@ def test_launch_reports_invalid_options_with_or_without_a_password(
 
 @pytest.mark.slow
 def test_launch_prints_pid_and_log_as_json(program: Path, tmp_path: Path, run: Run) -> None:
-    program.write_text(SERVES.format(root=str(ROOT)))
+    program.write_text(SERVES)
     log = tmp_path / "elsewhere" / "log"
     result = run("launch", "--json", "--log-file", str(log))
     try:

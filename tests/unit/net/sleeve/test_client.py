@@ -1,12 +1,14 @@
 """The router's end of the sleeve with stand-ins for the process, which takes its time."""
 
 import os
+import shlex
 import sys
 from pathlib import Path
 
 import pytest
 import trio
 
+from tests.scripts import read_script
 from tests.unit.mesh.loopback import until
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.client import SleeveClient, SleeveConfig
@@ -14,29 +16,7 @@ from weave.net.sleeve.control.messages import VERSION, Keys, ProcessInfo, Status
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.protocol.wire import Key
 
-STAND_IN = f"""#!/bin/sh
-exec {sys.executable} -ISc '
-import contextlib, os, socket, sys, time
-place, first, slow_s, hello, status = sys.argv[1:]
-with open(place + "/starts", "a+") as starts:
-    starts.write(str(os.getpid()) + chr(10))
-    starts.flush()
-    starts.seek(0)
-    if len(starts.readlines()) <= int(first):
-        time.sleep(float(slow_s))
-server = socket.socket(socket.AF_UNIX)
-server.bind(place + "/s")
-server.listen()
-while True:  # the client reconnects if a busy machine delays the greeting
-    with server.accept()[0] as caller, contextlib.suppress(ConnectionError):
-        caller.sendall(bytes.fromhex(hello))
-        caller.recv(1)
-        caller.sendall(bytes.fromhex(status))
-        while caller.recv(65536):
-            pass
-' {{place}} {{first}} {{slow_s}} {{hello}} {{status}}
-"""
-"""A fake sleeve: records its pid, starts slowly, greets, and reports a path after the first message."""
+STAND_IN = read_script("processes/fake_sleeve")
 DEADLINE_S = 30.0
 
 
@@ -55,7 +35,8 @@ class Scene:
         program = place / "python"
         status = Status((PeerStatus("h2", True, None, None, 0.0, 1472, 0, 0),), {})
         hello, output = (frame(message).hex() for message in (ProcessInfo(VERSION, 1), status))
-        program.write_text(STAND_IN.format(place=place, first=first, slow_s=slow_s, hello=hello, status=output))
+        argv = [sys.executable, "-ISc", STAND_IN, str(place), str(first), str(slow_s), hello, output]
+        program.write_text(f"#!/bin/sh\nexec {shlex.join(argv)}\n")
         program.chmod(0o755)
         monkeypatch.setattr(sys, "executable", str(program))
         keys = Keys(b"s" * 32, (b"k" * 32,))

@@ -1,0 +1,16 @@
+"""Log a warning, and exit with an error, as a daemon does."""
+
+import logging
+
+from weave import logs
+from weave.errors import LocalError
+from weave.system import process
+
+
+def body():
+    logs.configure("info", "text")
+    logging.getLogger("weave.test").warning("odd")
+    raise LocalError("cannot do it")
+
+
+process.run("weave", body)
