@@ -22,6 +22,10 @@ POD_UID = "io.kubernetes.pod.uid"
 NAMESPACE = "weave.local/namespace"
 """The namespace of containers that are not pods."""
 DEFAULT_NAMESPACE = "default"
+LABELS_UNKNOWN = "weave.local/labels-unknown"
+"""Marks a container whose real labels the router does not know. Policies and egress rules fail closed for it.
+
+The mark is a label so that the state file and routers of every release carry it."""
 _PREFIX = re.compile(r"(?=.{1,253}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*", re.ASCII)
 _WORD = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?", re.ASCII)
 _MAX_NAME_CHARACTERS = 63

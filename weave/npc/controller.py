@@ -37,6 +37,7 @@ from weave.npc.placement import Mode, Placed, Placement
 from weave.npc.policy.fail_closed import FailClosed
 from weave.npc.policy.groups import mentions_of
 from weave.npc.policy.model import Protocol
+from weave.npc.policy.unknown_labels import UnknownLabels
 from weave.npc.router_watch import RouterWatch
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.model import PolicyRuleset
@@ -105,6 +106,7 @@ class Controller:
     _has_restored_names: bool = False
     _compiler: Compiler = field(default_factory=Compiler)
     _fail_closed: FailClosed = field(default_factory=FailClosed)
+    _unknown_labels: UnknownLabels = field(default_factory=UnknownLabels)
     _placement: Placement = field(init=False)
     _reconciler: Reconciler = field(init=False)
     _error: str = "nothing is enforced yet"
@@ -251,7 +253,7 @@ class Controller:
         return replace(
             placed,
             cluster=replace(
-                placed.cluster,
+                self._unknown_labels.apply(placed.cluster),
                 domains=self.names.addresses.known,
                 identity=self.endpoint_store.identity,
                 joined_endpoints=self.endpoint_store.joined_endpoints,

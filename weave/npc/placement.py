@@ -10,7 +10,7 @@ interfaces, which only the router lists.
 
 A local pod's traffic is blocked until the source has reported the pod and its namespace. Without the namespace's
 labels, policies that select namespaces would not apply to the pod. The API server keeps a namespace until all its pods
-are removed.
+are removed. A container whose labels the router has lost could be any pod, so it is blocked if any policy exists.
 
 Without a source of pods (`Mode.CONTAINERS`), every container of every host counts as a pod. A Pod manifest then only
 adds named ports and a service account to its container.
@@ -25,6 +25,7 @@ from enum import Enum
 from hashlib import sha256
 
 from weave.addresses import IPAddress
+from weave.labels import LABELS_UNKNOWN
 from weave.npc.endpoints import MeshHost, RouterEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.manifests import NAME_LABEL
@@ -83,9 +84,11 @@ class Placement:
         secondary: dict[Key, set[IPAddress]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
+            if LABELS_UNKNOWN in endpoint.labels and (cluster.policies or cluster.cluster_policies):
+                continue
             if endpoint.is_local:
-                place = others if endpoint.pod is None else here.setdefault(endpoint.pod, set())
-                place.update(endpoint.addresses)
+                addresses = others if endpoint.pod is None else here.setdefault(endpoint.pod, set())
+                addresses.update(endpoint.addresses)
             elif endpoint.is_secondary and (pod := endpoint.pod) is not None and pod in cluster.pods:
                 secondary.setdefault(pod, set()).update(endpoint.addresses)
         known = {

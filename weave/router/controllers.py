@@ -33,6 +33,7 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RangeWatch
 from weave.controllers.containers.remote_endpoints import Announced, AnnouncedAddresses, RemoteEndpoints, addresses_in
+from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.controllers.disk import Disk, Persister
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
 from weave.controllers.links.linked_peers import LinkedPeers
@@ -276,6 +277,8 @@ class Controllers:
             endpoint_publisher=self.endpoint_publisher,
             admission=Admission(datapath),
             remote_endpoints=remote_endpoints,
+            copies=RuntimeCopies(settings.socket),
+            is_restored=state.is_copied,
         )
         self.service_names = ServiceNames(store, self.record_store, cluster_zone)
         self.synced = Synced(me, expects_peers=bool(self.targets))
@@ -394,6 +397,7 @@ class Controllers:
             recover=self.containers.recovery.recover,
             tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
             channels={endpoints.CHANNEL: self._endpoints_changed},
+            warnings=self.containers.recovery.warnings,
             findings=self.containers.findings,
         )
 

@@ -24,6 +24,7 @@ from weave.config.open_ports import open_ports
 from weave.config.settings import Settings
 from weave.controllers.cni import spool
 from weave.controllers.containers.records import grants_of, read_attachments
+from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError
 from weave.features.flows.collector import flows_file
@@ -78,6 +79,7 @@ async def wipe(
     await remove(tables(Owner.ROUTER))
     remove_reply_routes(settings.bridge)
     flows_file(settings.socket).unlink(missing_ok=True)
+    RuntimeCopies(settings.socket).wipe()
     spool.remove(settings.socket.parent)
     await roll_back(journal_file(settings.database))
 
@@ -197,7 +199,8 @@ class Router:
         ability = self._ability()
         config = self._datapath_config(me, ability)
         async with AsyncExitStack() as stack:
-            datapath = await stack.enter_async_context(Datapath.open(config, grants=await grants_of(store)))
+            grants = await grants_of(store, RuntimeCopies(self._settings.socket))
+            datapath = await stack.enter_async_context(Datapath.open(config, grants=grants))
             if not any(state.inter_cluster_rows.values()):
                 first_start.refuse_network_range(self._settings.network_range, datapath.host_addresses())
             settings = await first_start.prepare(self._settings, store, datapath.host_addresses(), datapath.routes_into)

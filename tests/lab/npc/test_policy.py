@@ -6,6 +6,7 @@ h1: router, controller       h2: router, controller
 
 import contextlib
 import select
+import shutil
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -15,6 +16,7 @@ import pytest
 from tests.lab.policy import HEAR, PULL, PUSH, SHOUT, Controllers, controllers, from_app, policy
 from tests.lab.world import LAB
 from weave.api.client import Client
+from weave.lab.names import namespace
 from weave.lab.probes import ECHO, STREAM, background
 
 pytestmark = LAB
@@ -349,3 +351,51 @@ def test_a_restarted_router_remembers_the_addresses_of_a_host_that_is_down(open_
         assert any(host["nickname"] == "h2" and "198.51.100.2" in host["addresses"] for host in hosts())
     finally:
         world.lab.start("h2")
+
+
+def test_a_restored_state_file_never_opens_a_container(open_network: Controllers, addresses: dict[str, str]) -> None:
+    world = open_network.world
+    database = world.state("h2") / "weave.db"
+
+    def stop() -> None:
+        world.weave("h2", "stop")
+        world.until(database.with_name("weave.db-wal").exists, lambda exists: not exists, "has its state file open")
+
+    def start() -> None:
+        world.lab.start("h2")
+        world.connected("h1", "h2")
+        open_network.until("h2", lambda status: not status["router"]["trouble"], "does not see the router")
+
+    def await_clients(target: str, expected: dict[str, bool]) -> None:
+        world.until(lambda: reached(open_network, addresses, target), expected.__eq__, f"wrong clients of {target}")
+
+    def label(app: str) -> None:
+        world.weave("h2", "attach", "--label", f"app={app}", namespace(world.lab.name, "h2", "far"))
+
+    not_db = {"podSelector": {"matchExpressions": [{"key": "app", "operator": "NotIn", "values": ["db"]}]}}
+    open_network.set(policy("db", "db", ingress=[from_app("web")]), policy("web", "web", ingress=[{"from": [not_db]}]))
+    stop()
+    backup = database.read_bytes()
+    start()
+    label("db")
+    try:
+        stop()
+        database.write_bytes(backup)
+        start()
+        await_clients("far", {"web": True, "shop": False})
+
+        stop()
+        database.write_bytes(backup)
+        shutil.rmtree(world.lab.socket("h2").with_name("attachments"))
+        start()
+        assert f"({addresses['far']}, " in world.weave("h2", "status")
+        await_clients("far", {"web": False, "shop": False})
+        assert not world.reaches("far", addresses["web"])
+        assert world.reaches("far", addresses["shop"])
+        assert (
+            "weave:labels-unknown"
+            in world.lab.execute("h1", "weave", "policy", "trace", addresses["far"], addresses["web"], "tcp/80").stdout
+        )
+    finally:
+        label("far")
+    await_clients("web", {"shop": True, "far": True})

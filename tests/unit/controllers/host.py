@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from zlib import crc32
 
 import trio
@@ -25,6 +26,7 @@ from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
+from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
 from weave.ipam import Allocators, IpamService, Seed
@@ -218,6 +220,7 @@ class FakeHost:
     exposure: HostExposure
     remote: list[Endpoint]
     """The endpoints of other hosts."""
+    copies: RuntimeCopies
 
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""
@@ -229,6 +232,7 @@ class FakeHost:
             set(self.kernel.exposed),
             self.service.owned(),
             tables,
+            self.copies.read(),
             self.containers.attachments(),
             self.endpoint_publisher.local(),
             self.record_store.entries(),
@@ -238,8 +242,19 @@ class FakeHost:
 @asynccontextmanager
 async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
     """Run a host alone, which owns the range; its bridge has an address, unless it shall have none yet."""
+    with TemporaryDirectory() as directory:
+        copies = RuntimeCopies(Path(directory) / "weave.sock")
+        async with fake_router(SlowStore(), FakeKernel(), copies, has_bridge=has_bridge) as made:
+            yield made
+
+
+@asynccontextmanager
+async def fake_router(
+    store: MemoryStore, kernel: FakeKernel, copies: RuntimeCopies, *, has_bridge: bool = True, is_restored: bool = False
+) -> AsyncIterator[FakeHost]:
+    """Start a router on the state file, the kernel and the runtime directory that an earlier router has left."""
     remote: list[Endpoint] = []
-    store, mesh, kernel = SlowStore(), FakeMesh(), FakeKernel()
+    mesh = FakeMesh()
     service = IpamService(
         me=ME,
         range_=RANGE,
@@ -278,6 +293,8 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
                 endpoint_publisher=endpoint_publisher,
                 admission=Admission(kernel),  # type: ignore[arg-type]
                 remote_endpoints=RemoteEndpoints(lambda: remote),
+                copies=copies,
+                is_restored=is_restored,
             ),
             HostExposure(
                 store=store,
@@ -288,6 +305,7 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
                 remote_endpoints=RemoteEndpoints(lambda: remote),
             ),
             remote,
+            copies,
         )
         await names.recover()
         await made.exposure.recover()

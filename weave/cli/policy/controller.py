@@ -45,6 +45,7 @@ def running(path: str) -> "Cluster":
     """Return the pods, namespaces and policies that the running controller has loaded."""
     from weave.npc.endpoints import read_identity, read_joined
     from weave.npc.policy.manifests import gather, parse
+    from weave.npc.policy.unknown_labels import UnknownLabels
 
     state = query_controller(path, "state")
     manifests, domains = state.get("manifests"), state.get("domains") or {}
@@ -55,7 +56,7 @@ def running(path: str) -> "Cluster":
             "version as this CLI"
         )
     return replace(
-        gather([parse(manifest) for manifest in (*manifests, *services)]),
+        UnknownLabels().apply(gather([parse(manifest) for manifest in (*manifests, *services)])),
         domains={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
         identity=read_identity(state),
         joined_endpoints=read_joined(state)[1] or (),

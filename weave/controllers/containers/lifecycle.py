@@ -23,21 +23,14 @@ from weave.controllers.containers.admission import Admission
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.lost import LostInterfaces
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.containers.records import (
-    ContainerLocks,
-    Records,
-    attachment_key,
-    endpoint_of,
-    ident_of,
-    removal_of,
-    row_of,
-)
+from weave.controllers.containers.records import ContainerLocks, Records, attachment_key, endpoint_of, ident_of
 from weave.controllers.containers.recovery import Recovery
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.controllers.containers.rollback import rollback_on_error, run_all, shielded
+from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.hooks import AsyncHook
 from weave.ipam import Reservation
-from weave.labels import check_labels
+from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.logs import fields
 from weave.net import Attachment as KernelAttachment
 from weave.net import AttachRequest, Datapath, Route, in_order
@@ -64,21 +57,24 @@ class Containers:
         endpoint_publisher: EndpointPublisher,
         admission: Admission,
         remote_endpoints: RemoteEndpoints,
+        copies: RuntimeCopies,
+        is_restored: bool,
     ) -> None:
-        self._store = store
+        """`is_restored` is true if the state file is a backup."""
         self._datapath = datapath
         self._address_manager = address_manager
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
         self._admission = admission
         self._remote_endpoints = remote_endpoints
-        self._records = Records(store, endpoint_publisher)
+        self._records = Records(store, copies, endpoint_publisher, is_restored=is_restored)
         self._attached = self._records.attached
         self._container_locks = ContainerLocks()
         self.recovery = Recovery(
             records=self._records,
             datapath=datapath,
             address_manager=address_manager,
+            name_registrar=name_registrar,
             endpoint_publisher=endpoint_publisher,
             remote_endpoints=remote_endpoints,
             container_locks=self._container_locks,
@@ -162,7 +158,7 @@ class Containers:
             veth_pair: list[KernelAttachment] = []
             undo.push_async_callback(self._delete_record, planned, before, names)
             await run_all(
-                partial(self._save_record, planned, names),
+                partial(self._records.write, planned, names),
                 partial(self._attach_interface, request, before, veth_pair, undo),
             )
             for each in reserved:
@@ -175,7 +171,7 @@ class Containers:
                 left_out=tuple(route.destination for route in veth_pair[0].left_out),
             )
             if (attachment.mac, attachment.mtu, attachment.addresses) != (planned.mac, planned.mtu, planned.addresses):
-                await self._save_record(attachment, names)
+                await self._records.write(attachment, names)
             if before is None:  # another container may have taken the same MAC in the meantime
                 self._refuse_mac_of_another(spec, attachment.mac)
             undo.callback(self._withdraw, attachment, before, names)
@@ -249,7 +245,7 @@ class Containers:
             netns=spec.netns,
             gateway=gateway.ip if gateway is not None else None,
             fqdns=tuple(sorted({*spec.fqdns, *names})),
-            labels=check_labels({**labels, **spec.labels}),
+            labels=_merged_labels(labels, spec.labels),
             network=spec.network or network,
         )
 
@@ -278,16 +274,15 @@ class Containers:
             )
         )
 
-    async def _save_record(self, attachment: ContainerAttachment, names: Sequence[Change]) -> None:
-        """Store the attachment record and its DNS names in one transaction."""
-        await self._store.commit([row_of(attachment), *names])
-
     async def _delete_record(
         self, planned: ContainerAttachment, before: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
-        record = removal_of(planned) if before is None else row_of(before)
-        await self._store.commit([record, *self._name_registrar.withdrawal(names)])
+        withdrawn = self._name_registrar.withdrawal(names)
+        if before is None:
+            await self._records.delete(planned, withdrawn)
+        else:
+            await self._records.write(before, withdrawn)
 
     async def _attach_interface(
         self,
@@ -331,13 +326,13 @@ class Containers:
                 await self._remove_leftovers(spec.container, spec.interface)
             return removed
 
-    async def rename(self, container: str, interface: str, other: str) -> None:
-        """Change the container id of an attached interface from `container` to `other`. The IPs stay the same."""
+    async def rename(self, container: str, interface: str, other: str, labels: Labels) -> None:
+        """Give an attached interface the container id `other` and that container's labels. The IPs stay the same."""
         async with self._container_locks.hold(container), self._container_locks.hold(other):
             held = self._attached.get((container, interface))
             if held is None:
                 return
-            renamed = replace(held, container=other)
+            renamed = replace(held, container=other, labels=check_labels(labels))
             with shielded(f"renaming container {short_id(container)}"):
                 await self._datapath.rename(container, interface, other)
                 await self._release(container, interface)
@@ -345,7 +340,7 @@ class Containers:
                     await self._address_manager.fulfil(ident_of(other, interface), SpecificAddress(address))
                 self._endpoint_publisher.withdraw(held.mac, container, interface)
                 await self._records.save(renamed)
-                await self._store.commit([removal_of(held)])
+                await self._records.delete(held)
                 self._attached.pop((container, interface), None)
 
     async def forget_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
@@ -407,7 +402,7 @@ class Containers:
             names = self._name_registrar.removal(
                 container, None if is_last else [address.ip for address in attachment.addresses]
             )
-            await self._store.commit([removal_of(attachment), *names])
+            await self._records.delete(attachment, names)
             self._name_registrar.publish(names)
             self._attached.pop((container, interface), None)
 
@@ -429,6 +424,12 @@ class Containers:
     async def _release(self, container: str, interface: str, address: IPAddress | None = None) -> None:
         with suppress(NotFound):
             await self._address_manager.release(ident_of(container, interface), address)
+
+
+def _merged_labels(present: Labels, added: Labels) -> dict[str, str]:
+    """Add labels to those of a container. The added labels replace the mark of unknown labels."""
+    kept = {key: value for key, value in present.items() if key != LABELS_UNKNOWN or not added}
+    return check_labels({**kept, **added})
 
 
 def _refuse_changes(spec: AttachSpec, before: ContainerAttachment) -> None:

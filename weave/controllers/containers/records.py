@@ -1,23 +1,28 @@
-"""Keep the attachment records of this host in memory and in the state file, and announce them to other hosts."""
+"""Keep the attachment records of this host in memory, in the state file and in its runtime copies."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import trio
 
 from store import Store
-from store.changes import Delete, Put
-from weave.addresses import parse_interface, without_zone
+from store.changes import Change, Delete, Put
+from weave.addresses import parse_address, parse_interface, without_zone
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
+from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.errors import LocalError, WeaveError
-from weave.labels import check_labels
+from weave.labels import LABELS_UNKNOWN, check_labels
 from weave.net import AssignedAddresses, Endpoint
 from weave.wire import expect_list, expect_map, expect_str, pack, unpack
 
 TABLE = "router.containers"
+UPGRADED = Put("router.containers_format", b"copied", b"")
+"""Marks a state file whose attachment records have all been rewritten by a release that keeps runtime copies."""
+Key = tuple[str, str]
+"""The container ID and the interface name."""
 
 
 @dataclass(slots=True)
@@ -45,7 +50,7 @@ def ident_of(container: str, interface: str) -> str:
     return container if interface == DEFAULT_INTERFACE else f"{container}/{interface}"
 
 
-def attachment_key(attachment: ContainerAttachment) -> tuple[str, str]:
+def attachment_key(attachment: ContainerAttachment) -> Key:
     """Return the container ID and the interface name, which together identify an attachment on this host."""
     return attachment.container, attachment.interface
 
@@ -53,26 +58,99 @@ def attachment_key(attachment: ContainerAttachment) -> tuple[str, str]:
 class Records:
     """Stores this host's attachments: one record for each container interface that is attached to weave."""
 
-    def __init__(self, store: Store, endpoint_publisher: EndpointPublisher) -> None:
-        self.attached: dict[tuple[str, str], ContainerAttachment] = {}
-        """By container and interface."""
+    def __init__(
+        self, store: Store, copies: RuntimeCopies, endpoint_publisher: EndpointPublisher, *, is_restored: bool
+    ) -> None:
+        """`is_restored` is true if the state file is a backup, whose records may be outdated."""
+        self.attached: dict[Key, ContainerAttachment] = {}
         self._store = store
+        self._copies = copies
         self._endpoint_publisher = endpoint_publisher
+        self._is_restored = is_restored
 
-    async def stored(self) -> dict[tuple[str, str], ContainerAttachment]:
+    async def stored(self) -> dict[Key, ContainerAttachment]:
         """Return the attachments in the state file."""
         return {attachment_key(row): row for row in await read_attachments(self._store)}
 
-    async def save(self, attachment: ContainerAttachment) -> None:
+    async def latest(self) -> dict[Key, ContainerAttachment]:
+        """Return the latest record of each attachment. A record whose labels may be wrong has them marked unknown."""
+        copies = await _current_copies(self._store, self._copies)
+        stored = await self.stored()
+        if not self._is_restored:  # at an upgrade, a copy without labels does not erase the earlier release's record
+            for key, row in (await _rows_of_earlier_releases(self._store)).items():
+                if key in copies and not copies[key].labels and set(copies[key].addresses) == set(row.addresses):
+                    del copies[key]
+        return {key: row if self._is_reliable(row) else without_labels(row) for key, row in stored.items()} | copies
+
+    def _is_reliable(self, row: ContainerAttachment) -> bool:
+        """Return whether the labels in the state file are those of the running container."""
+        if row.netns is None and not row.labels:  # an earlier release found the container without a record
+            return False
+        # A runtime sets the labels once for each container ID, but `weave attach` can change them, and reuses IDs.
+        return row.network is not None or not self._is_restored
+
+    async def write(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
+        """Store an attachment and changes to its DNS names in one transaction. The copy is never the older record."""
+        row = _row_of(attachment)
+        self._copies.write(row.key, row.value)
+        await self._store.commit([row, *names])
+
+    async def delete(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
+        """Delete an attachment's record, and store changes to its DNS names, in one transaction."""
+        self._copies.delete(_row_key(attachment))
+        await self._store.commit([Delete(TABLE, _row_key(attachment)), *names])
+
+    async def save(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment, and announce it to other hosts."""
-        await self._store.commit([row_of(attachment)])
+        await self.write(attachment, names)
         self.attached[attachment_key(attachment)] = attachment
         self._endpoint_publisher.announce(endpoint_of(attachment))
 
+    async def synchronise(self, running: Collection[Key]) -> None:
+        """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
+        rows = {key: _row_of(attachment) for key, attachment in self.attached.items()}
+        self._copies.retain(rows[key].key for key in running)
+        for key in running:
+            self._copies.write(rows[key].key, rows[key].value)
+        stored = await self._store.read(TABLE)
+        changes = [row for row in rows.values() if stored.get(row.key) != row.value]
+        if changes or not await self._store.read(UPGRADED.table):
+            await self._store.commit([*changes, UPGRADED])
 
-async def grants_of(store: Store) -> dict[tuple[str, str], AssignedAddresses]:
+
+def without_labels(attachment: ContainerAttachment) -> ContainerAttachment:
+    """Return the attachment with its labels marked as unknown."""
+    return replace(attachment, labels={LABELS_UNKNOWN: "true"})
+
+
+async def _current_copies(store: Store, copies: RuntimeCopies) -> dict[Key, ContainerAttachment]:
+    """Return the runtime copies, except those that became outdated during a rollback.
+
+    An earlier release updates only the state file, so its row in an upgraded file is newer than the copy. In a file
+    that was never upgraded, its row is from a backup.
+    """
+    current: dict[Key, ContainerAttachment] = {}
+    for value in copies.read():
+        with suppress(LocalError):  # the format of a later release
+            attachment = _decode(value)
+            current[attachment_key(attachment)] = attachment
+    if await store.read(UPGRADED.table):
+        for key in await _rows_of_earlier_releases(store):
+            current.pop(key, None)
+    return current
+
+
+async def _rows_of_earlier_releases(store: Store) -> dict[Key, ContainerAttachment]:
+    """Return the attachments that were requested from a release without runtime copies; its rows lack `gateway`."""
+    values = (await store.read(TABLE)).values()
+    rows = [_decode(value) for value in values if "gateway" not in expect_map(unpack(value), "an attachment")]
+    return {attachment_key(row): row for row in rows if row.netns is not None}
+
+
+async def grants_of(store: Store, copies: RuntimeCopies) -> dict[Key, AssignedAddresses]:
     """Return the recorded MACs and addresses of all attachments, for the datapath to adopt after a restart."""
-    return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in await read_attachments(store)}
+    rows = [*await read_attachments(store), *(await _current_copies(store, copies)).values()]
+    return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in rows}
 
 
 async def read_attachments(store: Store) -> list[ContainerAttachment]:
@@ -92,14 +170,8 @@ def endpoint_of(attachment: ContainerAttachment) -> Endpoint:
     )
 
 
-def row_of(attachment: ContainerAttachment) -> Put:
-    """Return the row that stores an attachment."""
+def _row_of(attachment: ContainerAttachment) -> Put:
     return Put(TABLE, _row_key(attachment), _encode(attachment))
-
-
-def removal_of(attachment: ContainerAttachment) -> Delete:
-    """Return the state file change that deletes an attachment's record."""
-    return Delete(TABLE, _row_key(attachment))
 
 
 def _row_key(attachment: ContainerAttachment) -> bytes:
@@ -115,6 +187,7 @@ def _encode(attachment: ContainerAttachment) -> bytes:
             "addresses": [str(address) for address in attachment.addresses],
             "mtu": attachment.mtu,
             "netns": None if attachment.netns is None else str(attachment.netns),
+            "gateway": None if attachment.gateway is None else str(attachment.gateway),
             "fqdns": list(attachment.fqdns),
             "labels": dict(attachment.labels),
             "network": attachment.network,
@@ -125,18 +198,22 @@ def _encode(attachment: ContainerAttachment) -> bytes:
 def _decode(row: bytes) -> ContainerAttachment:
     try:
         body = expect_map(unpack(row), "an attachment")
-        netns, mtu, network = body.get("netns"), body.get("mtu"), body.get("network")
+        netns = body.get("netns")
+        mtu = body.get("mtu")
+        network = body.get("network")
+        gateway = body.get("gateway")
         return ContainerAttachment(
             container=expect_str(body.get("container"), "container"),
             interface=expect_str(body.get("interface"), "interface"),
             mac=expect_str(body.get("mac"), "mac"),
             addresses=tuple(
-                parse_interface(without_zone(expect_str(item, "address")))
-                for item in expect_list(body.get("addresses"), "addresses")
+                parse_interface(without_zone(expect_str(address, "address")))
+                for address in expect_list(body.get("addresses"), "addresses")
             ),
             mtu=mtu if isinstance(mtu, int) else 0,
             netns=Path(netns) if isinstance(netns, str) else None,
-            fqdns=tuple(expect_str(item, "name") for item in expect_list(body.get("fqdns"), "names")),
+            gateway=parse_address(gateway) if isinstance(gateway, str) else None,
+            fqdns=tuple(expect_str(name, "name") for name in expect_list(body.get("fqdns"), "names")),
             labels=check_labels(
                 {
                     expect_str(key, "label"): expect_str(value, "label")

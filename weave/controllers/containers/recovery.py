@@ -1,26 +1,40 @@
 """Recover containers after a restart, including containers without a record in the state file.
 
-The state file may be missing, or be an old backup, and so differ from the running containers. A container on the bridge
-keeps its addresses, unless another container has them.
+The state file may be missing, or be an old backup, and so differ from the running containers. The runtime copies then
+supply the current records. A container without any record keeps its addresses, unless another container has them, and
+its labels are marked as unknown.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import trio
 
+from store.changes import Change
 from weave.addresses import IPInterface
 from weave.api.address_request import SpecificAddress
 from weave.api.control import ContainerAttachment
-from weave.api.errors import Conflict
+from weave.api.errors import Conflict, NotFound
+from weave.api.text.ids import short_id
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.containers.records import ContainerLocks, Records, attachment_key, endpoint_of, ident_of
+from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.records import (
+    ContainerLocks,
+    Records,
+    attachment_key,
+    endpoint_of,
+    ident_of,
+    without_labels,
+)
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
-from weave.errors import EnvironmentFailure, WeaveError
+from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.ipam import Reservation
+from weave.labels import LABELS_UNKNOWN
 from weave.logs import fields
+from weave.net import Attachment as KernelAttachment
 from weave.net import Datapath
 
 log = logging.getLogger("weave.containers")
@@ -35,6 +49,7 @@ class Recovery:
         records: Records,
         datapath: Datapath,
         address_manager: AddressManager,
+        name_registrar: NameRegistrar,
         endpoint_publisher: EndpointPublisher,
         remote_endpoints: RemoteEndpoints,
         container_locks: ContainerLocks,
@@ -44,6 +59,7 @@ class Recovery:
         self._records = records
         self._datapath = datapath
         self._address_manager = address_manager
+        self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
         self._remote_endpoints = remote_endpoints
         self._container_locks = container_locks
@@ -53,26 +69,51 @@ class Recovery:
     async def recover(self) -> None:
         """At start-up, announce the running containers, and release the IPs of exited containers.
 
-        A running container that the state file lacks is added to the state file.
+        The state file is updated for each running container that it lacks, or of which it has an outdated record.
         """
-        remembered = await self._records.stored()
-        alive = {(found.container, found.interface): found for found in await self._datapath.attachments()}
-        self._records.attached.update(remembered)
-        for key, found in sorted(alive.items()):
-            if key in remembered:
-                self._endpoint_publisher.announce(endpoint_of(remembered[key]))
+        stored = await self._records.stored()
+        latest = await self._records.latest()
+        running = {(veth.container, veth.interface): veth for veth in await self._datapath.attachments()}
+        current = {key: latest.get(key) or _unrecorded(veth) for key, veth in sorted(running.items())}
+        self._records.attached.update(stored)
+        # Release first: a running container may have an IP that an old backup assigns to another container.
+        for key, row in sorted(stored.items()):
+            if key in current:
+                await self._release_outdated(row, current[key])
             else:
-                await self._adopt(
-                    ContainerAttachment(
-                        container=found.container,
-                        interface=found.interface,
-                        mac=found.mac,
-                        addresses=found.addresses,
-                        mtu=found.mtu,
-                    )
+                await self._drop_stale(row)
+        for key, attachment in current.items():
+            if attachment == stored.get(key):
+                self._endpoint_publisher.announce(endpoint_of(attachment))
+            else:
+                await self._adopt(attachment, stored.get(key))
+        await self._records.synchronise(current.keys())
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a warning with the remedy for each container whose labels are unknown."""
+        for _, attachment in sorted(self._records.attached.items()):
+            if LABELS_UNKNOWN in attachment.labels:
+                addresses = ", ".join(str(address.ip) for address in attachment.addresses)
+                yield (
+                    f"the labels of container {short_id(attachment.container)} ({addresses}) are unknown, so its "
+                    "traffic is dropped wherever a policy or egress rule could select it; if `weave attach` attached "
+                    "it, repeat that command with every --label (if it has none, run `weave detach` first); "
+                    "otherwise restart the container"
                 )
-        for key in sorted(remembered.keys() - alive.keys()):
-            await self._drop_stale(remembered[key])
+
+    async def _release_outdated(self, stored: ContainerAttachment, current: ContainerAttachment) -> None:
+        """Release the IPs and DNS names that a container has only in the state file's outdated record."""
+        kept = {address.ip for address in current.addresses}
+        for address in stored.addresses:
+            if address.ip not in kept:
+                with suppress(NotFound):
+                    await self._address_manager.release(ident_of(*attachment_key(stored)), address.ip)
+                await self._name_registrar.remove(stored.container, None, address.ip)
+                continue
+            for fqdn in sorted(set(stored.fqdns).difference(current.fqdns)):
+                await self._name_registrar.remove(stored.container, fqdn, address.ip)
+        addresses = tuple(address for address in stored.addresses if address.ip in kept)
+        self._records.attached[attachment_key(stored)] = replace(stored, addresses=addresses)
 
     async def _drop_stale(self, row: ContainerAttachment) -> None:
         """Clean up after a container that exited while the router was down. On failure, garbage collection retries."""
@@ -84,20 +125,41 @@ class Recovery:
                 extra=fields(container=row.container, interface=row.interface, reason=exc),
             )
 
-    async def _adopt(self, found: ContainerAttachment) -> None:
-        """Add a running container to the state file. The container is missing because the file was lost or replaced."""
-        stolen = [address for address in found.addresses if self._is_held_by_another(found, address)]
+    async def _adopt(self, attachment: ContainerAttachment, stored: ContainerAttachment | None) -> None:
+        """Store the current record of a running container. The state file has the record `stored`, if any."""
+        unclaimed = [address for address in attachment.addresses if stored is None or address not in stored.addresses]
+        stolen = [address for address in unclaimed if self._is_held_by_another(attachment, address)]
         if stolen:
-            await self._remove_addresses(found, stolen, "the address is in use by this host or a local container")
-            found = replace(found, addresses=tuple(item for item in found.addresses if item not in stolen))
+            await self._remove_addresses(attachment, stolen, "the address is in use by this host or a local container")
+            kept = tuple(address for address in attachment.addresses if address not in stolen)
+            attachment = replace(attachment, addresses=kept)
         log.warning(
-            "found an attached container that the state file lacks; claiming its IPs in IPAM",
+            "the state file lacks the current record of an attached container; recovering it",
             extra=fields(
-                container=found.container, interface=found.interface, addresses=",".join(map(str, found.addresses))
+                container=attachment.container,
+                interface=attachment.interface,
+                addresses=",".join(map(str, attachment.addresses)),
+                labels="unknown" if LABELS_UNKNOWN in attachment.labels else "recovered",
             ),
         )
-        await self._records.save(found)
-        self._orphans.append(found)
+        names = self._names(attachment)
+        await self._records.save(attachment, names)
+        self._name_registrar.publish(names)
+        claims = tuple(address for address in unclaimed if address not in stolen)
+        self._orphans.append(replace(attachment, addresses=claims))
+
+    def _names(self, attachment: ContainerAttachment) -> list[Change]:
+        """Return the rows that register a recovered container's DNS names."""
+        if not self._name_registrar.enabled:
+            return []
+        addresses = [address.ip for address in attachment.addresses]
+        try:
+            return self._name_registrar.registration(attachment.container, attachment.fqdns, addresses)
+        except LocalError as exc:  # the DNS domain has changed
+            log.warning(
+                "cannot recover the DNS names of a container", extra=fields(container=attachment.container, reason=exc)
+            )
+            return []
 
     def _is_held_by_another(self, found: ContainerAttachment, address: IPInterface) -> bool:
         """Return whether IPAM or an attachment record assigns this IP to a different owner on this host."""
@@ -137,7 +199,7 @@ class Recovery:
         """
         task_status.started()
         claims: list[tuple[ContainerAttachment, IPInterface, Reservation]] = []
-        for orphan, address in [(each, address) for each in self._orphans for address in each.addresses]:
+        for orphan, address in [(row, address) for row in self._orphans for address in row.addresses]:
             try:  # all at once, before another request can get one of them
                 claims.append(
                     (
@@ -172,4 +234,11 @@ class Recovery:
             if held is None or address not in held.addresses:
                 return
             await self._remove_addresses(orphan, [address], reason)
-            await self._records.save(replace(held, addresses=tuple(item for item in held.addresses if item != address)))
+            await self._name_registrar.remove(orphan.container, None, address.ip)
+            kept = tuple(other for other in held.addresses if other != address)
+            await self._records.save(replace(held, addresses=kept))
+
+
+def _unrecorded(veth: KernelAttachment) -> ContainerAttachment:
+    """Return the record of a container of which only the kernel knows."""
+    return without_labels(ContainerAttachment(veth.container, veth.interface, veth.mac, veth.addresses, veth.mtu))

@@ -93,6 +93,9 @@ class Reattacher:
 
     async def attach_all(self) -> None:
         """Reattach the containers whose start events were missed."""
+        for present in self._containers.attachments():  # a restored state file may have outdated requests
+            if (spec := self._stored.get(attachment_key(present))) is not None:
+                await self.attached(spec, present)
         for container in sorted({container for container, _ in self._stored}):
             await self._attach(container)
 

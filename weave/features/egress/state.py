@@ -7,6 +7,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork, host_of, ip_netwo
 from weave.api.egress import EgressRule, labelled_addresses
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.features.vip.election import VipRequest
+from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import ConnectionView, PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -37,14 +38,18 @@ def clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[
 def egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPAddress] | None:
     """Return a container's egress IP for each IP version; None if no egress rule or label applies.
 
-    The container's label overrides all rules. If several rules match, the lowest egress IP wins.
+    The container's label overrides all rules. If several rules match, the lowest egress IP wins. A container with
+    unknown labels gets no egress IP if any rule selects by label, so its outbound traffic is dropped.
     """
-    labelled, addresses = labelled_addresses(endpoint.labels), [address.ip for address in endpoint.addresses]
-    chosen = (
-        [rule.address for rule in rules if rule.selects(endpoint.labels, addresses)] if labelled is None else labelled
-    )
-    if labelled is None and not chosen:
-        return None
+    rules = tuple(rules)
+    if LABELS_UNKNOWN in endpoint.labels and any(member.labels for rule in rules for member in rule.members):
+        return {}
+    chosen = labelled_addresses(endpoint.labels)
+    if chosen is None:
+        addresses = [address.ip for address in endpoint.addresses]
+        chosen = tuple(rule.address for rule in rules if rule.selects(endpoint.labels, addresses))
+        if not chosen:
+            return None
     return {address.version: address for address in sorted(chosen, key=sort_key, reverse=True)}
 
 

@@ -10,7 +10,7 @@ a deny rule. A deny rule also matches every address of other clusters for which 
 from collections.abc import Iterator
 
 from weave.addresses import IPAddress
-from weave.labels import MAX_LABELS, Labels, PodLabels, namespaced, pod_of
+from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespaced, pod_of
 from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
@@ -73,6 +73,8 @@ def why_unresolved(peer: ClusterPeer, cluster: Cluster) -> str:
 
 
 def _why_unknown(endpoint: JoinedEndpoint) -> str:
+    if LABELS_UNKNOWN in endpoint.labels:
+        return f"a router of the cluster {endpoint.cluster} has lost the labels of a container (see its `weave status`)"
     pod = pod_of(endpoint.labels)
     if pod is None:
         return (
@@ -99,6 +101,8 @@ def _evaluate(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool | None:
     """Return whether a rule's selector matches another cluster's endpoint; None if that depends on unknown labels."""
     if endpoint.is_host or not _selects_cluster(peer, endpoint.cluster):
         return False
+    if LABELS_UNKNOWN in endpoint.labels:
+        return None
     results = {None if labels is None else fulfils(one, labels) for one, labels in _conditions(peer, endpoint)}
     if False in results:
         return False

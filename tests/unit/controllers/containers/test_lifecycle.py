@@ -270,7 +270,7 @@ async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_oth
         assert [item.addresses for item in made.containers.attachments()] == [kept]
         assert [item.addresses for item in made.endpoint_publisher.local() if item.container == "blue"] == [kept]
         assert made.service.lookup("blue") == list(kept)
-        assert await grants_of(made.store) == {
+        assert await grants_of(made.store, made.copies) == {
             ("blue", "ethwe"): AssignedAddresses(made.containers.attachments()[0].mac, kept)
         }
 

@@ -15,6 +15,7 @@ from weave.features.egress.gossip import decode_rule, encode_rule
 from weave.features.egress.report import duplicate_selectors, egress_reports
 from weave.features.egress.state import clients, internal_networks, vip_requests
 from weave.features.vip.gossip import decode_vip
+from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -154,3 +155,11 @@ def test_a_selector_in_two_rules_of_one_ip_version_is_reported() -> None:
     second, dual_stack = (egress_rule(str(address), ["label:app=bank"]) for address in (OTHER, SIX))
     [warning] = duplicate_selectors(second, [BANK, second, dual_stack])
     assert f"use the lower egress IP, {FIXED}" in warning
+
+
+def test_unknown_labels_drop_outbound_traffic_if_a_rule_selects_by_label() -> None:
+    unknown = container("lost", "10.32.0.5/12", **{LABELS_UNKNOWN: "true"})
+    by_subnet = egress_rule(str(OTHER), ["10.32.0.0/12"])
+    assert clients([], [unknown]) == []
+    assert [client.egress_ip for client in clients([by_subnet], [unknown])] == [OTHER]
+    assert [client.egress_ip for client in clients([by_subnet, BANK], [unknown])] == [None]

@@ -37,6 +37,7 @@ from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.isolation import NetworkIsolation
 from weave.features.docker.names import NETWORK, DockerNames
 from weave.features.docker.networks import STATIC_IPS, DockerNetwork, Networks
+from weave.labels import LABELS_UNKNOWN
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
@@ -262,7 +263,7 @@ class DockerDriver:
             mac=created.mac,
             requests=tuple(map(SpecificAddress, created.addresses)),
             fqdns=() if found is None else self._names.registrable([found.name]),
-            labels={} if found is None else policy_labels(found.labels),
+            labels={LABELS_UNKNOWN: "true"} if found is None else policy_labels(found.labels),
             network=NETWORK + endpoint,
             multicast_route=False,
         )

@@ -185,7 +185,7 @@ class Sandboxes:
         for endpoint, spec in sandbox.specs.items():
             sandbox.specs[endpoint] = replace(spec, container=container.identity, labels=labels)
         for spec in list(sandbox.specs.values()):
-            await self._containers.rename(before, spec.interface, container.identity)
+            await self._containers.rename(before, spec.interface, container.identity, labels)
         sandbox.name = container.name
 
 

@@ -1,0 +1,144 @@
+"""Running containers keep their records whatever happens to the state file, or their labels are marked unknown."""
+
+from dataclasses import replace
+
+import pytest
+
+from store.changes import Put
+from tests.unit.controllers.host import FakeKernel, SlowStore, fake_router, spec
+from weave.api.control import DetachSpec
+from weave.controllers.containers import names, records
+from weave.controllers.containers.runtime_copies import RuntimeCopies
+from weave.labels import LABELS_UNKNOWN
+from weave.wire import pack, unpack
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+UNKNOWN = {LABELS_UNKNOWN: "true"}
+TABLES = (records.TABLE, records.UPGRADED.table, names.TABLE, "ipam.ring", "ipam.used", "ipam.seed")
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Return a function that starts a router on a state file. All routers share one host."""
+    kernel, copies = FakeKernel(), RuntimeCopies(tmp_path / "weave.sock")
+    return lambda store, **options: fake_router(store, kernel, copies, **options)
+
+
+def labelled(container, app, *requests):
+    return replace(spec(container, *requests, fqdns=[f"{app}.weave.local"]), labels={"app": app})
+
+
+async def backup_of(store, tables=TABLES):
+    backup = SlowStore()
+    await backup.commit([Put(table, *row) for table in tables for row in (await store.read(table)).items()])
+    return backup
+
+
+async def write_as_earlier_release(store, **changes):
+    for key, value in (await store.read(records.TABLE)).items():
+        row = {name: field for name, field in unpack(value).items() if name != "gateway"}
+        await store.commit([Put(records.TABLE, key, pack(row | changes))])
+
+
+def labels_of(host):
+    return [dict(endpoint.labels) for endpoint in host.endpoint_publisher.local() if endpoint.container == "blue"]
+
+
+async def test_a_restart_keeps_the_whole_attachment(start):
+    async with start(SlowStore()) as host:
+        attached = await host.containers.attach(labelled("blue", "db"))
+    async with start(host.store) as host:
+        assert attached.gateway is not None
+        assert host.containers.attachments() == [attached]
+
+
+@pytest.mark.parametrize("tables", [TABLES, ()], ids=["restored", "deleted"])
+async def test_running_containers_override_an_outdated_state_file(start, tables):
+    async with start(SlowStore()) as host:
+        for container, address in (("blue", "10.32.0.5/24"), ("gone", "10.32.0.6/24")):
+            await host.containers.attach(labelled(container, "old", address))
+        backup = await backup_of(host.store, tables)
+        for container in ("blue", "gone"):
+            await host.containers.detach(DetachSpec(container))
+        await host.containers.attach(labelled("blue", "db", "10.32.0.6/24"))
+        await host.containers.attach(labelled("added", "web", "10.32.0.5/24"))
+        before = await host.state()
+    async with start(backup, is_restored=bool(tables)) as host:
+        await host.containers.recovery.claim_orphans()
+        assert await host.state() == before
+        assert not list(host.containers.recovery.warnings())
+
+
+@pytest.mark.parametrize("tables", [TABLES, ()], ids=["restored", "deleted"])
+@pytest.mark.parametrize("damage", [lambda path: path.unlink(), lambda path: path.write_bytes(path.read_bytes()[:-1])])
+async def test_without_a_copy_labels_are_unknown_until_they_are_given_again(start, tables, damage):
+    async with start(SlowStore()) as host:
+        await host.containers.attach(labelled("blue", "db"))
+    damage(*host.copies.directory.iterdir())
+    async with start(await backup_of(host.store, tables), is_restored=bool(tables)) as host:
+        await host.containers.recovery.claim_orphans()
+    async with start(host.store) as host:
+        await host.containers.attach(spec("blue"))
+        assert labels_of(host) == [UNKNOWN]
+        [warning] = host.containers.recovery.warnings()
+        assert "container blue (10.32.0.2)" in warning
+        await host.containers.attach(labelled("blue", "db"))
+        assert (labels_of(host), list(host.containers.recovery.warnings())) == ([{"app": "db"}], [])
+
+
+async def test_an_upgrade_copies_the_records_of_an_earlier_release(start):
+    async with start(SlowStore()) as host:
+        await host.containers.attach(labelled("blue", "db"))
+    host.copies.wipe()
+    await write_as_earlier_release(host.store)
+    earlier = set(TABLES) - {records.UPGRADED.table}
+    backup = await backup_of(host.store, earlier)
+    async with start(await backup_of(host.store, earlier)) as host:
+        assert labels_of(host) == [{"app": "db"}]
+        await host.containers.attach(labelled("blue", "web"))
+    async with start(backup) as host:
+        assert labels_of(host) == [{"app": "web"}]
+
+
+@pytest.mark.parametrize(("is_restored", "labels"), [(False, {"app": "db"}), (True, {})])
+async def test_a_copy_without_labels_overrides_an_earlier_release_only_after_a_restore(start, is_restored, labels):
+    async with start(SlowStore()) as host:
+        await host.containers.attach(spec("blue"))
+    await write_as_earlier_release(host.store, labels={"app": "db"})
+    backup = await backup_of(host.store, set(TABLES) - {records.UPGRADED.table})
+    async with start(backup, is_restored=is_restored) as host:
+        assert labels_of(host) == [labels]
+
+
+async def test_labels_that_changed_during_a_rollback_override_the_copy(start):
+    async with start(SlowStore()) as host:
+        await host.containers.attach(labelled("blue", "db"))
+    await write_as_earlier_release(host.store, labels={"app": "web"})
+    for store in (host.store, SlowStore()):
+        async with start(store) as host:
+            assert labels_of(host) == [{"app": "web"}]
+
+
+async def test_labels_that_an_earlier_release_lost_are_unknown(start):
+    async with start(SlowStore()) as host:
+        await host.containers.attach(labelled("blue", "db"))
+    host.copies.wipe()
+    await write_as_earlier_release(host.store, labels={}, netns=None)
+    async with start(host.store) as host:
+        assert labels_of(host) == [UNKNOWN]
+
+
+async def test_copies_of_ended_containers_are_deleted(start):
+    async with start(SlowStore()) as host:
+        await host.containers.attach(labelled("blue", "db"))
+    host.kernel.inside.clear()
+    async with start(SlowStore()) as host:
+        assert (host.containers.attachments(), host.copies.read()) == ([], [])
+
+
+async def test_containers_attach_if_the_copy_cannot_be_written(start):
+    async with start(SlowStore()) as host:
+        host.copies.directory.write_text("not a directory")
+        await host.containers.attach(labelled("blue", "db"))
+    async with start(host.store) as host:
+        assert labels_of(host) == [{"app": "db"}]

@@ -1,0 +1,102 @@
+"""Make policies fail closed for containers whose labels are unknown. No I/O.
+
+A router marks such a container with the label `LABELS_UNKNOWN`. The container's namespace is also a label, so any
+selector of any policy could match the container, and could also fail to match. Deny rules that precede all other
+policies therefore block each connection whose verdict could depend on the labels:
+
+* the container's own ingress or egress, if any policy restricts that direction;
+* its connections with the subjects of each policy that selects peers by label.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+
+from weave.labels import LABELS_UNKNOWN
+from weave.npc.policy.cilium import FIRST
+from weave.npc.policy.cilium_peers import ALL_PEERS
+from weave.npc.policy.manifests import NAME_LABEL
+from weave.npc.policy.model import (
+    Action,
+    Cluster,
+    ClusterPeer,
+    ClusterPolicy,
+    Operator,
+    Peer,
+    PodPeer,
+    PolicyRule,
+    Requirement,
+    Selector,
+    ServicePeer,
+    Tier,
+    TierRule,
+)
+from weave.npc.policy.selectors import EVERYTHING
+
+NAME = "weave:labels-unknown"
+"""The name of the added policies. No manifest can have this name."""
+_UNKNOWN = PodPeer(EVERYTHING, Selector((Requirement(LABELS_UNKNOWN, Operator.EXISTS),)))
+_ALL_PODS = PodPeer(EVERYTHING, EVERYTHING)
+_Rules = Iterable[PolicyRule | TierRule] | None
+
+
+@dataclass(slots=True)
+class UnknownLabels:
+    """Adds the deny rules to a cluster. The result is cached, because the compiler compares policies by identity."""
+
+    _inputs: tuple[object, ...] = ()
+    _policies: dict[str, ClusterPolicy] = field(default_factory=dict)
+
+    def apply(self, cluster: Cluster) -> Cluster:
+        """Return the cluster with the deny rules; unchanged if the labels of all pods are known."""
+        if not any(LABELS_UNKNOWN in pod.labels for pod in cluster.pods.values()):
+            return cluster
+        if (cluster.policies, cluster.cluster_policies) != self._inputs:
+            self._inputs = (cluster.policies, cluster.cluster_policies)
+            added = {policy.name: policy for policy in (_as_subject(cluster), *_as_peer(cluster))}
+            self._policies = {
+                **cluster.cluster_policies,
+                **{name: policy for name, policy in added.items() if policy.ingress or policy.egress},
+            }
+        return replace(cluster, cluster_policies=self._policies)
+
+
+def _as_subject(cluster: Cluster) -> ClusterPolicy:
+    """Return the policy that closes each direction of the unknown containers that some policy restricts."""
+    namespaced = cluster.policies.values()
+    tiered = cluster.cluster_policies.values()
+    has_ingress = any(policy.ingress is not None for policy in namespaced) or any(policy.ingress for policy in tiered)
+    has_egress = any(policy.egress is not None for policy in namespaced) or any(policy.egress for policy in tiered)
+    deny = (TierRule("", Action.DENY, ALL_PEERS, None),)
+    return ClusterPolicy(
+        NAME, Tier.ADMIN, FIRST - 1, EVERYTHING, _UNKNOWN.pods, deny if has_ingress else (), deny if has_egress else ()
+    )
+
+
+def _as_peer(cluster: Cluster) -> Iterator[ClusterPolicy]:
+    """Yield for each policy a policy with the same subjects that denies the unknown containers as peers."""
+    for key, policy in cluster.policies.items():
+        namespace = Selector((Requirement(NAME_LABEL, Operator.IN, frozenset({policy.namespace})),))
+        yield ClusterPolicy(
+            f"{NAME}:{key}", Tier.ADMIN, FIRST - 1, namespace, policy.pods, _deny(policy.ingress), _deny(policy.egress)
+        )
+    for name, tiered in cluster.cluster_policies.items():
+        yield ClusterPolicy(
+            f"{NAME}::{name}",
+            Tier.ADMIN,
+            FIRST - 1,
+            tiered.namespaces,
+            tiered.pods,
+            _deny(tiered.ingress),
+            _deny(tiered.egress),
+        )
+
+
+def _deny(rules: _Rules) -> tuple[TierRule, ...]:
+    if any(_depends_on_labels(peer) for rule in rules or () for peer in rule.peers or ()):
+        return (TierRule("", Action.DENY, (_UNKNOWN,), None),)
+    return ()
+
+
+def _depends_on_labels(peer: Peer) -> bool:
+    pods = peer.pods if isinstance(peer, ClusterPeer) else peer
+    return isinstance(pods, PodPeer | ServicePeer) and pods != _ALL_PODS
