@@ -385,6 +385,12 @@ class Control(Protocol):
         When a host's IPs change, the generation number that the method `endpoints` returns increases.
         """
 
+    def is_synced(self) -> bool:
+        """Return whether the router has finished waiting for its peers' endpoints after start-up.
+
+        When this becomes true, the generation number that the method `endpoints` returns increases.
+        """
+
     def cluster(self) -> LocalCluster | None:
         """Return the name and the IPAM ranges of the local cluster; None without `--cluster-name`."""
 

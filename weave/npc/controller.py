@@ -208,13 +208,25 @@ class Controller:
         if (expiry := self.endpoint_store.deadline()) is not None:
             self._reconciler.trigger_at(expiry)
         try:
-            if self.endpoint_store.is_synced and self.store.synced:
+            if self._awaits_remote_endpoints():
+                self._error = "the router is still receiving the endpoints of its peers"
+            elif self.endpoint_store.is_synced and self.store.synced:
                 await self._enforce(endpoints)
             elif self.endpoint_store.is_synced:
                 await self._close(endpoints)
         except WeaveError as exc:
             self._error = str(exc)
             raise
+
+    def _awaits_remote_endpoints(self) -> bool:
+        """Return whether the previous process's rules must stay, because they know containers that the router lacks.
+
+        Rules without those containers would cut their connections, and would exempt them from deny rules.
+        """
+        is_first = self.placed is None and self.enforcer.loaded is None
+        if self.mode is not Mode.CONTAINERS or self.endpoint_store.is_complete or not is_first:
+            return False
+        return None not in self.kernel.tables()
 
     async def _enforce(self, endpoints: Sequence[RouterEndpoint]) -> None:
         start = time.perf_counter()

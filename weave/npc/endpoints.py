@@ -94,6 +94,11 @@ def read_hosts(value: object) -> MeshHosts:
         ) from exc
 
 
+def read_is_complete(value: object) -> bool:
+    """Return whether the response to `GET /endpoints` is from after the router's initial sync with its peers."""
+    return not isinstance(value, Mapping) or value.get("endpoints_complete") is not False
+
+
 def read_identity(value: object) -> ClusterIdentity:
     """Parse the local cluster's name and IP ranges from the response to `GET /endpoints` or `GET /policy/state`.
 
@@ -188,6 +193,8 @@ class EndpointStore:
 
     is_synced: bool = False
     """The router has reported its endpoints at least once."""
+    is_complete: bool = True
+    """False while a router that has just started waits for the endpoints of its peers."""
     hosts: MeshHosts = MeshHosts()
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
     joined_endpoints: tuple[JoinedEndpoint, ...] = ()

@@ -16,7 +16,7 @@ import trio
 from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.logs import fields
-from weave.npc.endpoints import EndpointStore, read_endpoints, read_hosts, read_identity, read_joined
+from weave.npc.endpoints import EndpointStore, read_endpoints, read_hosts, read_identity, read_is_complete, read_joined
 from weave.system.router_command import start_command
 
 log = logging.getLogger("weave.npc")
@@ -66,7 +66,9 @@ class RouterWatch:
         if generation != self._generation:
             self._generation = generation
             self.endpoint_store.apply(endpoints)
-            self.endpoint_store.hosts, self.endpoint_store.identity = hosts, identity
+            self.endpoint_store.hosts = hosts
+            self.endpoint_store.identity = identity
+            self.endpoint_store.is_complete = read_is_complete(response)
             self.changed()
 
     def _disconnected(self, reason: str) -> None:

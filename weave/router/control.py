@@ -161,6 +161,10 @@ class RouterControl:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
         return self.components.hosts.report()
 
+    def is_synced(self) -> bool:
+        """Return whether the router has finished waiting for its peers' state after start-up."""
+        return self.components.synced.is_set()
+
     def cluster(self) -> LocalCluster | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
         settings = self.components.settings

@@ -512,6 +512,9 @@ class FakeControl:
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
         return [], True
 
+    def is_synced(self) -> bool:
+        return True
+
     def cluster(self) -> LocalCluster | None:
         return None
 

@@ -60,11 +60,11 @@ def kernel(monkeypatch):
     return made
 
 
-def start(nursery, kernel, path):
+def start(nursery, kernel, path, mode=Mode.KUBERNETES):
     made = Controller(
         OnePolicy(),
         path / "router",
-        Mode.KUBERNETES,
+        mode,
         cast(Kernel, kernel),
         EnforcerOptions(),
         http_directory=path,
@@ -79,6 +79,17 @@ async def test_first_load_removes_the_http_tables_of_a_previous_process(kernel, 
     kernel.http_tables = frozenset({STEERING, OWN})
     await start(nursery, kernel, tmp_path).enforced.wait()
     assert not kernel.http_tables
+
+
+async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, tmp_path, autojump_clock):
+    kernel.is_flushed = False
+    controller = start(nursery, kernel, tmp_path, Mode.CONTAINERS)
+    controller.endpoint_store.is_complete = False
+    await trio.sleep(1)
+    assert (controller.is_ready, kernel.loads) == (False, 0)
+    controller.watch._update({"generation": 1, "endpoints": [], "endpoints_complete": True})
+    await controller.enforced.wait()
+    assert kernel.loads == 1
 
 
 async def test_failed_load_is_reported_and_retried(kernel, nursery, tmp_path, autojump_clock):

@@ -169,6 +169,7 @@ async def _endpoints(call: ApiCall) -> ApiReply:
             waiting.cancel()
     generation, endpoints = found or await call.control.endpoints(None)
     hosts, is_complete = call.control.hosts()
+    is_synced = call.control.is_synced()
     return ApiReply(
         value={
             **await _clusters_value(call, after, joined_after),
@@ -184,6 +185,7 @@ async def _endpoints(call: ApiCall) -> ApiReply:
                 for host in hosts
             ],
             "hosts_complete": is_complete,
+            "endpoints_complete": is_synced,
         }
     )
 

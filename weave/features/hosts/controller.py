@@ -115,6 +115,7 @@ class Hosts:
         task_status.started()
         await self._synced.wait()
         self._merger.trigger()
+        self._on_changed()  # weave-npc waits for the end of the sync
 
     async def _merge(self) -> None:
         peers = self._mesh.core.peers()
