@@ -1,14 +1,14 @@
 """The report of `weave check`, as the JSON of `GET /check`: a verdict, findings, and probe counters.
 
-A finding has a cause, the affected host, a fix (`Remedy` and `Command`) and evidence (`Seen`). `Text` joins the cause
-and the fix; routers of earlier versions send only `Text`.
+A finding has a code, a cause, the affected host, a fix (`Remedy` and `Command`) and evidence (`Seen`). `Text` joins the
+cause and the fix. `weave.api.codes` defines all codes, and `weave.api.legacy_text` adds what older routers omit.
 """
 
-import re
 from collections.abc import Mapping, Sequence
-from typing import Literal, NotRequired, TypedDict, cast
+from dataclasses import dataclass
+from typing import Literal, NotRequired, TypedDict
 
-from weave.api.trace import BROKEN, WARNING, State, StepReport, TraceReport, join_message
+from weave.api.trace import BROKEN, UNCLASSIFIED, WARNING, State, StepReport, TraceReport, join_message, step
 
 FindingState = Literal["broken", "doubt", "repaired", "note"]
 LABELS: Mapping[FindingState, str] = {BROKEN: "BROKEN", WARNING: "?", "repaired": "WAS BROKEN", "note": "ok"}
@@ -17,7 +17,6 @@ PACKETS = "packets"
 """The subject of findings about probe packets."""
 THIS_HOST = "this host"
 """The `Host` that a feature gives to a finding about its own host. A finding without a host is about the network."""
-_COMMAND = re.compile(r"`([^`]+)`")
 
 
 class ContainerRef(TypedDict):
@@ -30,6 +29,8 @@ class ContainerRef(TypedDict):
 class FindingReport(TypedDict):
     """One finding of `weave check`: an error, a warning, a recent repair, or a note."""
 
+    Code: str
+    """The stable identifier of the kind of finding. Programs compare the code, never the text."""
     State: FindingState
     Subject: str
     """The affected component, such as firewall, route, link or names."""
@@ -115,9 +116,11 @@ def finding(
     seen: str = "",
     other: str = "",
     safe: bool = False,
+    code: str = UNCLASSIFIED,
 ) -> FindingReport:
-    """Build a finding of `weave check`. Its `Text` joins the cause and the fix."""
+    """Build a finding from rendered text. Its `Text` joins the cause and the fix."""
     return {
+        "Code": code,
         "State": state,
         "Subject": subject,
         "Host": host,
@@ -131,39 +134,111 @@ def finding(
     }
 
 
-def problem(
-    state: FindingState,
-    subject: str,
-    cause: str,
-    remedy: str = "",
-    command: str = "",
-    *,
-    seen: str = "",
-    other: str = "",
-    safe: bool = False,
-) -> FindingReport:
-    """Build a finding whose `Host` the caller fills in later."""
-    return finding(state, subject, "", cause, remedy, command, seen=seen, other=other, safe=safe)
+@dataclass(frozen=True, slots=True)
+class FindingType:
+    """A kind of finding or trace step: its stable code, its default subject and severity, and its message templates.
 
-
-def read_finding(state: FindingState, subject: str, host: str, text: str) -> FindingReport:
-    """Build a finding by splitting `text` into a cause and a fix.
-
-    A router's warnings, and the check reports of older routers, have the cause and the fix in one string.
+    The templates have the syntax of `str.format`. The caller passes a value for each field.
     """
-    cause, remedy = _split_cause(text)
-    command = _COMMAND.search(remedy)
-    return {**finding(state, subject, host, cause, remedy, "" if command is None else command[1]), "Text": text}
+
+    code: str
+    subject: str
+    severity: FindingState | State
+    cause: str
+    remedy: str = ""
+    command: str = ""
+    evidence: str = ""
+    is_safe: bool = False
+    """`weave check --fix` may run the command."""
+
+    def finding(
+        self,
+        host: str = "",
+        /,
+        *,
+        state: FindingState | None = None,
+        subject: str = "",
+        other: str = "",
+        **fields: object,
+    ) -> FindingReport:
+        """Render a finding about `host`. `state` and `subject` replace the defaults; `other` is a link's peer."""
+        severity = state or self.severity
+        assert severity != "ok", "a passed step is no finding"
+        cause, remedy, command, seen = self._render(fields)
+        return finding(
+            severity,
+            subject or self.subject,
+            host,
+            cause,
+            remedy,
+            command,
+            seen=seen,
+            other=other,
+            safe=self.is_safe,
+            code=self.code,
+        )
+
+    def step(self, *, state: State | None = None, **fields: object) -> StepReport:
+        """Render a trace step. `state` replaces the default severity."""
+        severity = state or self.severity
+        assert severity != "note" and severity != "repaired", "notes and repairs are not steps"  # noqa: PLR1714, PT018
+        cause, remedy, command, seen = self._render(fields)
+        return step(self.subject, severity, cause, remedy, command, seen=seen, safe=self.is_safe, code=self.code)
+
+    def matches(self, result: FindingReport | StepReport) -> bool:
+        """Return whether a finding or a trace step has this code."""
+        return result["Code"] == self.code
+
+    def _render(self, fields: Mapping[str, object]) -> list[str]:
+        return [template.format_map(fields) for template in (self.cause, self.remedy, self.command, self.evidence)]
 
 
-def _split_cause(text: str) -> tuple[str, str]:
-    """Split a finding's text into cause and fix, at the first semicolon outside parentheses."""
-    depth = 0
-    for mark in re.finditer(r"[()]|; ", text):
-        if mark[0] == "; " and not depth:
-            return text[: mark.start()], text[mark.end() :]
-        depth = max(0, depth + (mark[0] == "(") - (mark[0] == ")"))
-    return text, ""
+def has_code(result: FindingReport | StepReport, *types: FindingType) -> bool:
+    """Return whether a finding or a trace step has the code of one of `types`."""
+    return any(finding_type.matches(result) for finding_type in types)
+
+
+def caused_by(symptom: FindingReport, cause: FindingReport) -> FindingReport:
+    """Return `symptom`, extended with the message, the fix and the evidence of its cause."""
+    message = f"{symptom['Cause']}: {cause['Cause']}"
+    return {
+        **symptom,
+        "Text": join_message(message, cause["Remedy"], cause["Command"]),
+        "Cause": message,
+        "Remedy": cause["Remedy"],
+        "Command": cause["Command"],
+        "Seen": cause["Seen"],
+    }
+
+
+def as_step(problem: FindingReport) -> StepReport:
+    """Convert an error or a warning about this host to a trace step."""
+    assert problem["State"] in (BROKEN, WARNING), "repairs and notes are not steps"
+    return step(
+        problem["Subject"],
+        BROKEN if problem["State"] == BROKEN else WARNING,
+        problem["Cause"],
+        problem["Remedy"],
+        problem["Command"],
+        seen=problem["Seen"],
+        safe=problem["Safe"],
+        code=problem["Code"],
+    )
+
+
+def as_finding(result: StepReport, state: FindingState, host: str) -> FindingReport:
+    """Convert a trace step of `host` to a finding with the severity `state`."""
+    return finding(
+        state,
+        result["Step"],
+        host,
+        result.get("Cause", result["Text"]),
+        result.get("Remedy", ""),
+        result.get("Command", ""),
+        seen=result.get("Seen", ""),
+        safe=result.get("Safe", False),
+        code=result["Code"],
+    )
 
 
 def conclude(
@@ -192,25 +267,6 @@ def conclude(
         "Summary": summary,
         "Paths": list(paths),
     }
-
-
-def complete(received: object) -> CheckReport:
-    """Add the fields that older routers omit from a check report. The CLI may be newer than the router."""
-    report = cast("CheckReport", received)
-    if isinstance(received, dict) and "Verdict" in received:
-        return report
-    findings = [
-        {**read_finding(item["State"], item["Subject"], item["Host"], item["Text"]), **item}
-        for item in report["Findings"]
-    ]
-    paths: list[PathReport] = [{**path, "Services": path.get("Services", [])} for path in report["Paths"]]
-    return conclude(
-        cast("list[FindingReport]", findings),
-        hosts=report["Hosts"],
-        unresponsive=report["Silent"],
-        summary=report["Summary"],
-        paths=paths,
-    )
 
 
 def plural(count: int, noun: str) -> str:

@@ -4,8 +4,9 @@ from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
 from weave.addresses import IPAddress, ip_network
+from weave.api import codes
 from weave.api.text.formatting import aligned
-from weave.api.trace import WARNING, StepReport, step
+from weave.api.trace import StepReport
 
 LOCAL, CONNECTED, UNREACHABLE, CONFLICT, LEFT = "local", "connected", "unreachable", "conflict", "left"
 """The states of a cluster."""
@@ -70,13 +71,7 @@ def joined_step(clusters: Sequence[ClusterReport], address: IPAddress) -> StepRe
     """Return the trace step for a destination in another cluster; None if the address is in no joined cluster."""
     if not (name := joined_cluster_at(clusters, address)):
         return None
-    return step(
-        "address",
-        WARNING,
-        f"{address} is in the cluster {name}, whose hosts and policies are not traced",
-        f"to see whether a policy denies the connection, run on a host of {name}",
-        "weave flows --denied",
-    )
+    return codes.CLUSTER_NOT_TRACED.step(address=address, name=name)
 
 
 def render_clusters(clusters: Sequence[ClusterReport]) -> str:

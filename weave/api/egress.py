@@ -5,9 +5,10 @@ from dataclasses import dataclass
 from typing import TypedDict
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.api import codes
 from weave.api.text.formatting import aligned
 from weave.api.text.ids import short_id
-from weave.api.trace import BROKEN, StepReport, step
+from weave.api.trace import StepReport
 from weave.api.vip import ANY_OWNER, OwnerPolicy, check_vip, invalid_vip
 from weave.errors import LocalError
 from weave.labels import Labels, parse_labels
@@ -122,22 +123,10 @@ def egress_step(rule: EgressReport, unreachable: Collection[str]) -> StepReport:
     """Return the trace step for a container that this rule selects. `unreachable` are nicknames of hosts."""
     address, owner = rule["Address"], rule["Holder"]
     if not owner:
-        return step(
-            "forward",
-            BROKEN,
-            f"the container must use the egress IP {address}, but no host owns that address",
-            "to see the reason, run",
-            "weave status",
-        )
+        return codes.EGRESS_IP_OWNERLESS.step(address=address)
     if owner in unreachable:
-        return step(
-            "forward",
-            BROKEN,
-            f"the container must use the egress IP {address}, but its owner {owner} is unreachable",
-            "to see the reason, run",
-            "weave check",
-        )
-    return step("forward", "ok", f"an egress rule assigns the egress IP {address} on {owner}")
+        return codes.EGRESS_OWNER_UNREACHABLE.step(address=address, owner=owner)
+    return codes.EGRESS_IP_OK.step(address=address, owner=owner)
 
 
 def render_egress(rules: Sequence[EgressReport]) -> str:

@@ -5,8 +5,10 @@ and adds new keys. Lists are sorted. A section is `None` if its feature is disab
 """
 
 from collections.abc import Mapping
+from enum import StrEnum
 from typing import NotRequired, TypedDict
 
+from weave.api.check import FindingReport
 from weave.api.clusters import ClusterReport
 from weave.api.egress import EgressReport
 from weave.api.services import ServiceReport
@@ -30,6 +32,17 @@ LARGE_VANISH = "large packets vanish on the way"
 """Added to the reason if the path MTU between the hosts is too small."""
 BEHIND_NAT = "one of the two hosts is behind a NAT"
 """Added to the reason if NAT is the cause."""
+
+
+class LinkCode(StrEnum):
+    """A condition of a link. A link's `Reason` describes the same conditions as text."""
+
+    SLEEVE_STARTING = "sleeve-starting"
+    VXLAN_FAILED = "vxlan-failed"
+    BEHIND_NAT = "behind-nat"
+    PROBES_UNANSWERED = "probes-unanswered"
+    LARGE_PROBES_LOST = "large-probes-lost"
+    NOT_DIRECT = "not-direct"
 
 
 class ConnectionReport(TypedDict):
@@ -111,6 +124,8 @@ class RouterReport(TypedDict):
     """Records and handshakes that were refused, by reason."""
     Warnings: list[str]
     """Problems that need an operator, one sentence each."""
+    Findings: NotRequired[list[FindingReport]]
+    """The same problems as `Warnings`, each with its code, severity and fix."""
 
 
 class PaxosReport(TypedDict):
@@ -157,6 +172,8 @@ class IpamReport(TypedDict):
     """The status of IP address management (IPAM)."""
 
     Status: str
+    Code: NotRequired[str]
+    """`Status` as a code: ready, idle, awaiting-consensus, syncing, waiting, owners-unreachable, conflict or cloned."""
     Range: str
     RangeNumIPs: int
     ActiveIPs: int
@@ -221,6 +238,8 @@ class LinkReport(TypedDict):
     MTU: int
     Reason: str
     """Why the link does not use a better mode; may be empty."""
+    Codes: NotRequired[list[str]]
+    """The conditions (`LinkCode`) that `Reason` describes."""
     Quality: "QualityReport | None"
     """Measurements of an encrypted link; None for plain VXLAN, and until the link has a path."""
 

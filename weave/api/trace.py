@@ -16,6 +16,8 @@ SYMBOLS: Mapping[State, str] = {"ok": "ok", WARNING: "?", BROKEN: "BROKEN"}
 DIRECTIONS: Final = "Legs"
 """The JSON key of a trace's forward and return path, kept for compatibility."""
 STEP_WIDTH = 10
+UNCLASSIFIED = "unclassified"
+"""The code of a message that has no code of its own, such as a finding of an older router."""
 REPAIRED = "repaired"
 """The name of steps that report a problem that was just repaired."""
 _SYMBOL_WIDTH = max(map(len, SYMBOLS.values()))
@@ -24,6 +26,8 @@ _SYMBOL_WIDTH = max(map(len, SYMBOLS.values()))
 class StepReport(TypedDict):
     """The result of checking one component on a packet's path, such as a route or a neighbour entry."""
 
+    Code: str
+    """The stable identifier of the result (see `weave.api.codes`). Programs compare the code, never the text."""
     Step: str
     """The checked component, such as container, policy, route, neighbour, forwarding or link."""
     State: State
@@ -71,16 +75,24 @@ class TraceReport(TypedDict):
 
 
 def step(
-    name: str, state: State, cause: str, remedy: str = "", command: str = "", *, seen: str = "", safe: bool = False
+    name: str,
+    state: State,
+    cause: str,
+    remedy: str = "",
+    command: str = "",
+    *,
+    seen: str = "",
+    safe: bool = False,
+    code: str = UNCLASSIFIED,
 ) -> StepReport:
     """Build the result of one check in a trace.
 
-    Without `remedy` and `command`, the result has only the keys `Step`, `State` and `Text`.
+    Without `remedy` and `command`, the result has only the keys `Code`, `Step`, `State` and `Text`.
     """
-    found: StepReport = {"Step": name, "State": state, "Text": join_message(cause, remedy, command)}
+    result: StepReport = {"Code": code, "Step": name, "State": state, "Text": join_message(cause, remedy, command)}
     if remedy or command:
-        found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}
-    return found
+        result |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": safe}
+    return result
 
 
 def join_message(cause: str, remedy: str, command: str) -> str:

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.api.trace import WARNING, StepReport, step
+from weave.api import codes
+from weave.api.trace import StepReport
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,12 +41,7 @@ class VirtualServer:
     def untested_ports(self) -> list[StepReport]:
         """Return a warning for each port range, because probing `ports` tests only the first port of a range."""
         return [
-            step(
-                "probe",
-                WARNING,
-                f"only the first port of {protocol}/{ports[0]}-{ports[-1]} was tested",
-                "to test another port, specify it",
-            )
+            codes.PORT_RANGE_NOT_TESTED.step(protocol=protocol, first_port=ports[0], last_port=ports[-1])
             for protocol, ports in self.ranges
         ]
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Client
+from weave.api.legacy_text import ipam_code
 from weave.api.text.ipam_problems import address_problems
 from weave.errors import LocalError, RemoteError
 
@@ -53,7 +54,8 @@ def allocation_blocker(report: "Report") -> str:
 def _reason(ipam: "IpamReport") -> str:
     paxos = ipam["Paxos"]
     if paxos is None:
-        return next(address_problems(ipam), "" if ipam["Status"] in ("ready", "idle") else ipam["Status"])
+        status = "" if ipam_code(ipam) in ("ready", "idle") else ipam["Status"]
+        return next((problem["Text"] for problem in address_problems(ipam)), status)
     if paxos["KnownNodes"] >= paxos["Quorum"]:
         return "the initial hosts are dividing the range"
     return (

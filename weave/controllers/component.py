@@ -14,8 +14,10 @@ from typing import Any
 import trio
 
 from weave.addresses import IPAddress
+from weave.api import codes
 from weave.api.check import FindingReport
 from weave.api.control import ContainerAttachment
+from weave.api.legacy_text import read_warning
 from weave.api.report import EndpointReport, NameReport, Report
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.trace import StepReport
@@ -57,8 +59,8 @@ class Component:
     prepare_container: Callable[[ContainerAttachment], Awaitable[None]] | None = None
     """Awaited when a container has its interface, before the container is used."""
     metrics: Callable[[], Iterable[Metric]] = tuple
-    warnings: Callable[[], Iterable[str]] = tuple
-    """The warnings that `weave status` shows."""
+    warnings: Callable[[], Iterable[FindingReport | str]] = tuple
+    """The warnings that `weave status` and `weave check` show. A plain string counts as an unclassified error."""
     findings: Callable[[], Iterable[FindingReport]] = tuple
     """The findings that `weave check` shows in addition to the warnings."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
@@ -135,10 +137,22 @@ class ComponentRegistry:
         """Return the metrics of all components and of all running reconcilers."""
         return [*(metric for component in self.components for metric in component.metrics()), *_reconciler_metrics()]
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[FindingReport]:
         """Return the warnings of all components, and the last error of each failing reconciler."""
-        errors = [reconciler.error for reconciler in running_reconcilers() if reconciler.error is not None]
-        return list(dict.fromkeys([*(text for component in self.components for text in component.warnings()), *errors]))
+        warnings = [
+            read_warning(warning) if isinstance(warning, str) else warning
+            for component in self.components
+            for warning in component.warnings()
+        ]
+        warnings += [
+            codes.RECONCILE_FAILED.finding(error=reconciler.error)
+            for reconciler in running_reconcilers()
+            if reconciler.error is not None
+        ]
+        unique: dict[str, FindingReport] = {}
+        for warning in warnings:
+            unique.setdefault(warning["Text"], warning)
+        return list(unique.values())
 
     def findings(self) -> list[FindingReport]:
         """Return the findings of all components for `weave check`."""

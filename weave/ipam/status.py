@@ -83,23 +83,28 @@ class IpamStatus:
 
     def status(self) -> str:
         """Return the allocator's status as one sentence."""
-        conflict = self._conflict()
-        if conflict:
-            return f"conflict: {conflict}"
+        return self._status()[1]
+
+    def _status(self) -> tuple[str, str]:
+        """Return the allocator's status as a stable code and as one sentence."""
+        if conflict := self._conflict():
+            return "cloned" if self.has_clone else "conflict", f"conflict: {conflict}"
         if self.ownership is None:
             return self._status_without_ring()
         owners = {segment.range.owner for segment in self.ownership.ring.segments()}
         if not owners & {self.me, *self.reachable}:
-            return ALL_LOST
+            return "owners-unreachable", ALL_LOST
         if not self.address_requests.pending:
-            return "ready"
-        return WAITING if self.startup_sync.is_done else SYNCING
+            return "ready", "ready"
+        return ("waiting", WAITING) if self.startup_sync.is_done else ("syncing", SYNCING)
 
     def view(self) -> IpamView:
         """Return a snapshot of the allocator's state for status reports."""
         pending = self.address_requests.pending.values()
+        code, status = self._status()
         return IpamView(
-            status=self.status(),
+            status=status,
+            code=code,
             network=self.address_range.network,
             active=self.space.active,
             default_subnet=self.address_requests.default_subnet,
@@ -118,13 +123,13 @@ class IpamStatus:
         """Return the peers that have not answered a request for free addresses."""
         raise NotImplementedError
 
-    def _status_without_ring(self) -> str:
+    def _status_without_ring(self) -> tuple[str, str]:
         if not (self.address_requests.pending or self.address_requests.waiting_for_ring):
-            return "idle"
+            return "idle", "idle"
         paxos = self._paxos()
         if paxos is None:
-            return "priming"
-        return f"awaiting consensus (quorum: {paxos.quorum}, known: {paxos.known})"
+            return "awaiting-consensus", "priming"
+        return "awaiting-consensus", f"awaiting consensus (quorum: {paxos.quorum}, known: {paxos.known})"
 
     def _paxos(self) -> PaxosView | None:
         paxos = self.bootstrap.paxos

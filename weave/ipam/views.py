@@ -60,3 +60,5 @@ class IpamView:
     conflicts: tuple[str, ...]
     awaited: tuple[str, ...] = ()
     """The nicknames of the reachable peers that have not answered a space request."""
+    code: str = ""
+    """`status` as a stable code."""

@@ -111,19 +111,27 @@ class MeshStatus:
 
     def warnings(self) -> list[str]:
         """Return the problems that an operator must solve, one sentence each."""
-        warnings = [
-            f"two machines run with the key of peer {name} ({self._network.nickname(name)}), one of them at {address}; "
-            "stop one and delete its state directory"
-            for name, address in self._clones.cloned_peers()
-        ]
+        return [message for _, message in self.warnings_with_kinds()]
+
+    def warnings_with_kinds(self) -> list[tuple[str, str]]:
+        """Return the kind (`peer-cloned`, `cloned` or `outdated`) and the message of each warning."""
+        warnings = []
+        for name, address in self._clones.cloned_peers():
+            message = (
+                f"two machines run with the key of peer {name} ({self._network.nickname(name)}), one of them at "
+                f"{address}; stop one and delete its state directory"
+            )
+            warnings.append(("peer-cloned", message))
         if self._clones.is_alive(self._now):
-            warnings.append(
+            message = (
                 f"another machine runs with the key of this peer ({self._me.name}), so IP allocation is suspended on "
                 "both; stop the clone and delete its state directory, and allocation resumes on the original"
             )
+            warnings.append(("cloned", message))
         elif not self.has_clone() and self._now - self._gossip.own_versions.outdated_at < limits.CLONE_WARNING_S:
-            warnings.append(
+            message = (
                 "the state file is older than what other peers have stored about this peer; was it "
                 "restored from a backup? The missing state was recovered, so no action is needed"
             )
+            warnings.append(("outdated", message))
         return warnings

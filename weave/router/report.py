@@ -8,6 +8,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from weave.addresses import join_host_port
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.api.report import (
     MODE_NONE,
     MODE_SLEEVE,
@@ -16,6 +18,7 @@ from weave.api.report import (
     ConnectionReport,
     DnsReport,
     IpamReport,
+    LinkCode,
     LinkReport,
     NameReport,
     PeerConnectionReport,
@@ -50,11 +53,12 @@ def router_report(
     uid: int,
     mtu: int,
     refused: Mapping[str, int],
-    warnings: Sequence[str],
+    warnings: Sequence[FindingReport],
     now: float,
 ) -> RouterReport:
     """Return the mesh section of the status report."""
     core = mesh.core
+    findings = [*_mesh_warnings(mesh), *warnings]
     return {
         "Protocol": "weave",
         "ProtocolMinVersion": PROTOCOL_MIN,
@@ -78,8 +82,14 @@ def router_report(
         "Refused": dict(
             sorted((core.refused + link_manager.refused + mesh.handshake_failures + Counter(refused)).items())
         ),
-        "Warnings": [*core.warnings(), *warnings],
+        "Warnings": [finding["Text"] for finding in findings],
+        "Findings": findings,
     }
+
+
+def _mesh_warnings(mesh: MeshService) -> list[FindingReport]:
+    types = {"peer-cloned": codes.PEER_CLONED, "cloned": codes.HOST_CLONED, "outdated": codes.STATE_OUTDATED}
+    return [types[kind].finding(message=message) for kind, message in mesh.core.warnings_with_kinds()]
 
 
 def _connections(
@@ -226,8 +236,10 @@ def _link(
     elif status is not None and status.address is not None:
         address = join_host_port(*status.address)
     reason = link.reason
+    conditions = [*link.codes]
     if link.mode == MODE_SLEEVE and is_starting and (status is None or status.rtt_s is None):
         reason = f"{SLEEVE_STARTS}; {reason}"
+        conditions.append(LinkCode.SLEEVE_STARTING)
     elif link.mode == MODE_SLEEVE and (status is None or not status.established):
         reason = f"no answer to the sleeve yet, is UDP let through? {reason}"
     elif status is not None and status.idle:
@@ -242,6 +254,7 @@ def _link(
         "MTU": mtu,
         "Address": address,
         "Reason": reason,
+        "Codes": [condition.value for condition in conditions],
         "Quality": None if measured is None else _quality(measured),
     }
 
@@ -306,6 +319,7 @@ def ipam_report(view: IpamView) -> IpamReport:
     """Return the IPAM section of the status report."""
     return {
         "Status": view.status,
+        "Code": view.code,
         "Range": str(view.network),
         "RangeNumIPs": view.network.num_addresses,
         "ActiveIPs": view.active,

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from ipaddress import ip_address
 
-from weave.api.trace import render_trace
+from weave.api.trace import render_trace, step
 from weave.features.diagnosis.trace.messages import (
     TraceRequest,
     decode_request,
@@ -42,12 +42,5 @@ def target(data: bytes) -> None:
 SEEDS: list[bytes] = [
     pack(encode_request(TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1")))),
     pack(encode_request(TraceRequest(ip_address("fd00::1"), ip_address("fd00::2")))),
-    pack(
-        encode_steps(
-            (
-                {"Step": "container", "State": "ok", "Text": "ethwe is up"},
-                {"Step": "link", "State": "broken", "Text": "there is no link"},
-            )
-        )
-    ),
+    pack(encode_steps((step("container", "ok", "ethwe is up"), step("link", "broken", "there is no link")))),
 ]

@@ -26,7 +26,7 @@ from weave.api.revocation import RevocationReport
 from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
-from weave.api.trace import State, TraceReport
+from weave.api.trace import State, TraceReport, step
 from weave.api.vip import DrainReport
 from weave.cni.extra import read_extra
 from weave.cni.reading import decode
@@ -69,12 +69,9 @@ def a_trace(source: str, destination: str, state: State) -> TraceReport:
             {
                 "Peer": ME,
                 "NickName": "h1",
-                "Steps": [
-                    {"Step": "container", "State": "ok", "Text": "ethwe is up"},
-                    {"Step": "link", "State": "ok", "Text": "vxlan to 10.0.0.9"},
-                ],
+                "Steps": [step("container", "ok", "ethwe is up"), step("link", "ok", "vxlan to 10.0.0.9")],
             },
-            {"Peer": YOU, "NickName": "h2", "Steps": [{"Step": "container", "State": state, "Text": "eth0 it is"}]},
+            {"Peer": YOU, "NickName": "h2", "Steps": [step("container", state, "eth0 it is")]},
         ],
     }
 
@@ -386,7 +383,7 @@ class FakeControl:
             "Answered": 3 if state == "ok" else 0,
             "RTTms": 0.25,
             "Hops": [{"Host": "h1", "Place": "the veth of c1", "There": 3, "Back": 0}],
-            "Verdict": {"Step": "packets", "State": state, "Text": "three packets"},
+            "Verdict": step("packets", state, "three packets"),
         }
         paths: list[PathReport] = (
             []

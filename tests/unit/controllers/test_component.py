@@ -48,7 +48,7 @@ async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None
             for name in ("disk", "queue")
         ]
     )
-    assert components.warnings() == ["disk is full", "queue is full"]
+    assert [warning["Text"] for warning in components.warnings()] == ["disk is full", "queue is full"]
     assert components.refused() == {"malformed": 4}
     assert components.metrics() == []
     assert components.features() == {"disk": True, "queue": True}
@@ -66,7 +66,9 @@ async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> 
 
     await nursery.start(Reconciler("egress", fail, impact="egress rules are not applied").run)
     components = ComponentRegistry([])
-    assert components.warnings() == ["egress rules are not applied: nft is not installed"]
+    assert [warning["Text"] for warning in components.warnings()] == [
+        "egress rules are not applied: nft is not installed"
+    ]
     assert {(metric.name, metric.labels, metric.value) for metric in components.metrics()} == {
         (f"weave_reconcile_{name}", (("reconciler", "egress"),), 1)
         for name in ("passes_total", "failures_total", "failing")

@@ -9,6 +9,7 @@ import click
 import pytest
 
 from tests.unit.api.fake import OPERATIONS
+from weave.api import codes
 from weave.cli.app import COMMANDS, weave
 from weave.config.options import build_parser
 from weave.mesh.handshake.reasons import Reason
@@ -128,8 +129,7 @@ def _sources() -> str:
 
 @pytest.mark.slow
 def test_the_reference_lists_every_step_of_a_trace() -> None:
-    states = {"ok", "doubt", "broken"}
-    steps = set(re.findall(r'\bstep\(\s*"([a-z]+)"', _sources())) - states
+    steps = {finding_type.subject for finding_type in codes.catalogue().values()}
     assert len(steps) > 10
     assert sorted(step for step in steps if f"`{step}`" not in REFERENCE) == []
 

@@ -12,7 +12,8 @@ from typing import cast
 
 import click
 
-from weave.api.check import CheckReport, complete, is_well
+from weave.api.check import CheckReport, is_well
+from weave.api.legacy_text import complete
 from weave.api.text.check import render_check
 from weave.api.trace import WARNING, join_message
 from weave.cli import completion

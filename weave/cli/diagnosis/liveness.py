@@ -5,9 +5,9 @@ import socket
 import time
 from pathlib import Path
 
-from weave.api.check import CheckReport, FindingReport, conclude, finding
+from weave.api import codes
+from weave.api.check import CheckReport, FindingReport, conclude
 from weave.api.client import Client, Unreachable
-from weave.api.trace import WARNING
 from weave.defaults import LOG_LINK_NAME
 from weave.errors import LocalError, WeaveError
 from weave.system.router_command import start_command
@@ -89,5 +89,5 @@ def check_without_router(why: FindingReport) -> CheckReport:
         report, facts = read_host_state(host, state_directory())
         findings += [kernel_finding(host, facts), *host_findings(report, facts, vxlan_port=6784, is_gateway=False)]
     except WeaveError as exc:
-        findings.append(finding(WARNING, "bridge", host, str(exc)))
+        findings.append(codes.KERNEL_NOT_CHECKED.finding(host, message=str(exc)))
     return conclude(merge_findings(findings), hosts=[], unresponsive=[host], summary="")

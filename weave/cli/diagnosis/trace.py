@@ -5,8 +5,10 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
+from weave.api import codes
 from weave.api.client import Refused
-from weave.api.trace import DIRECTIONS, SYMBOLS, WARNING, broken, render_trace
+from weave.api.legacy_text import complete_trace
+from weave.api.trace import DIRECTIONS, SYMBOLS, broken, render_trace
 from weave.cli import completion
 from weave.cli.common import client, print_json, printing
 from weave.cli.containers.resolve import identify
@@ -36,7 +38,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     from weave.npc.explain.ends import parse_port
 
     protocol = parse_port(port or DEFAULT_PORT)
-    result = query_path("trace", source, destination, port)
+    result = complete_trace(query_path("trace", source, destination, port))
     if not any(step["Step"] == "policy" for path in result[DIRECTIONS] for step in path["Steps"]) and (
         os.path.exists(npc_socket)
     ):
@@ -96,11 +98,9 @@ def _policy(result: "TraceReport", port: str, protocol: "tuple[Protocol | None, 
     try:
         policies = Policies(running(npc_socket))
     except WeaveError as exc:
-        return {"Step": "policy", "State": WARNING, "Text": f"cannot query weave-npc on this host: {exc}"}
+        return codes.NPC_UNRESPONSIVE.step(error=exc)
     [connection] = find_connections(policies, result["From"]["Address"], result["To"]["Address"], protocol)
     reason = denial(policies, connection)
-    return {
-        "Step": "policy",
-        "State": "broken" if reason else "ok",
-        "Text": f"{port}: {reason}" if reason else f"{port} is allowed; `weave policy trace` shows why",
-    }
+    if reason:
+        return codes.POLICY_DENIES_CONNECTION.step(port=port, reason=reason)
+    return codes.POLICY_ALLOWS_CONNECTION.step(port=port)

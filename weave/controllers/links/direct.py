@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from weave.addresses import IPNetwork, ip_network
-from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, VXLAN_FAILED
+from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, LinkCode
 from weave.controllers.component import Component
 from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.views import PeerView
@@ -35,7 +35,7 @@ def candidate(
     if link.mode != MODE_VXLAN or link.vtep is None:
         return (
             "that needs plain VXLAN"
-            if VXLAN_FAILED in link.reason
+            if LinkCode.VXLAN_FAILED in link.codes
             else ("direct packets are not encrypted, and this link is; name the LAN in --trusted-subnets too")
         )
     if not isinstance(offered, Mapping):
@@ -55,7 +55,7 @@ def shown(link: LinkDecision, state: str | None) -> LinkDecision:
         return link
     if not state:
         return replace(link, mode=MODE_DIRECT, reason="both hosts have this LAN in --direct-subnets")
-    return replace(link, reason=f"{link.reason}; {NOT_DIRECT}: {state}")
+    return replace(link, reason=f"{link.reason}; {NOT_DIRECT}: {state}", codes=(*link.codes, LinkCode.NOT_DIRECT))
 
 
 class DirectPaths:

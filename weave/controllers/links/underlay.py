@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED
+from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED, LinkCode
 from weave.names import PeerName
 from weave.net import SecureLink
+from weave.net.crypt.probing import LARGE_DROPPED, NEVER_ANSWERED, NO_LONGER_ANSWERED
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +61,8 @@ class LinkDecision:
     reason: str
     vtep: IPAddress | None = None
     """The destination address of VXLAN; None if VXLAN is not used."""
+    codes: tuple[LinkCode, ...] = ()
+    """The conditions that `reason` describes."""
 
 
 def decide_link(
@@ -91,7 +94,14 @@ def decide_link(
 
 def degrade(decision: LinkDecision, reason: str) -> LinkDecision:
     """Switch a link to the user-space tunnel (sleeve), because its plain VXLAN probes fail."""
-    return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}")
+    causes = {
+        BEHIND_NAT: (LinkCode.BEHIND_NAT,),
+        NEVER_ANSWERED: (LinkCode.PROBES_UNANSWERED,),
+        NO_LONGER_ANSWERED: (LinkCode.PROBES_UNANSWERED,),
+        LARGE_DROPPED: (LinkCode.LARGE_PROBES_LOST,),
+    }
+    codes = (LinkCode.VXLAN_FAILED, *causes.get(reason, ()))
+    return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}", codes=codes)
 
 
 def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, ability: Ability) -> bool:

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from itertools import product
 
 from weave.addresses import IPAddress, IPNetwork, ip_interface, is_within
-from weave.api.check import THIS_HOST, FindingReport, finding, read_finding
+from weave.api.check import THIS_HOST, FindingReport, finding
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, summarise_clusters
+from weave.api.legacy_text import read_finding
 from weave.api.report import EndpointReport
 from weave.api.text.formatting import first_names
 from weave.api.trace import BROKEN, WARNING, StepReport, step

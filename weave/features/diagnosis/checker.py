@@ -18,7 +18,7 @@ from typing import NamedTuple
 import trio
 
 from weave.addresses import is_address
-from weave.api.check import CheckReport, FindingReport, PathReport, conclude, read_finding
+from weave.api.check import CheckReport, FindingReport, PathReport, as_finding, conclude
 from weave.api.errors import NotFound
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
@@ -298,7 +298,7 @@ class Checker:
         if addresses:
             return src, at_address(report, addresses[0], name)
         host = report["Router"]["NickName"]
-        causes = [read_finding(BROKEN, "names", host, item["Text"]) for item in steps]
+        causes = [as_finding(item, BROKEN, host) for item in steps]
         return conclude(causes, hosts=[host], unresponsive=(), summary="")
 
     async def _services(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Flow]:

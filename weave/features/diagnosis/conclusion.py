@@ -6,18 +6,18 @@ destination serves works.
 
 from collections.abc import Iterator, Sequence
 
+from weave.api import codes
 from weave.api.check import (
     PACKETS,
     CheckReport,
     FindingReport,
-    FindingState,
     PacketsReport,
     PathReport,
+    as_finding,
     conclude,
-    finding,
-    read_finding,
+    has_code,
 )
-from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, step
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport
 from weave.features.diagnosis.findings.packets import PROXY, SIZE
 from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
 from weave.features.diagnosis.findings.verdict import LINK, merge_findings
@@ -25,9 +25,7 @@ from weave.features.diagnosis.firewall.required_flows import LIMIT
 
 QUALITY = "quality"
 """The category (`Subject`) of findings from probe bursts."""
-DENIED = "is denied"
-"""The text by which a policy step reports a denial, as opposed to a fault of the policy controller."""
-HOST_DOWN = "is unreachable, so this direction was not traced"
+
 DISPROVED_BY_REPLY = frozenset(
     {"route", "neighbour", "forwarding", "firewall", "link", "underlay", "forward", "policy", "address", FILTER}
 )
@@ -57,16 +55,7 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
         if not passes(path)
     ]
     if lost and all(item["State"] != BROKEN for item in findings):
-        findings.insert(
-            0,
-            finding(
-                BROKEN,
-                PACKETS,
-                source_host,
-                "no probe was answered, and the cause is unknown",
-                "for more detail, run `weave check` without arguments, and `weave trace`",
-            ),
-        )
+        findings.insert(0, codes.CAUSE_UNKNOWN.finding(source_host))
     hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
     is_certain = any(item["Verdict"]["State"] == "ok" for item in _deciding_probes(paths[0])) and (
         paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings)
@@ -93,39 +82,19 @@ def compare_ping_with_ports(path: PathReport) -> list[StepReport]:
         return steps
     flows, target = ", ".join(item["Flow"] for item in ports), path["Trace"]["To"]["Word"]
     if not sizes and any(item["Flow"] == "icmp" and not item["Answered"] for item in path["Packets"]):
-        return [
-            *steps,
-            step(
-                "probe",
-                WARNING,
-                f"{flows}: large packets were not tested, because {target} does not answer ping",
-                "allow ICMP in network policy and firewalls, or test with a real client",
-            ),
-        ]
+        return [*steps, codes.LARGE_PACKETS_NOT_TESTED.step(flows=flows, target=target)]
     return [
-        step(
-            QUALITY,
-            WARNING,
-            f"{flows} works, but some pings to {target} are lost",
-            "check for a firewall rule that limits ICMP. To test the links, run",
-            "weave check",
-            seen=item.get("Seen", ""),
-        )
+        codes.PINGS_LOST.step(flows=flows, target=target, evidence=item.get("Seen", ""))
         if (item["Step"], item["State"]) == (QUALITY, BROKEN) and all(map(is_answered, ports))
         else item
         for item in steps
     ]
 
 
-def is_denial(subject: str, text: str) -> bool:
-    """Return whether a trace step or a finding reports that network policy denies the packet."""
-    return subject == "policy" and DENIED in text
-
-
 def tolerate_denials(report: CheckReport) -> CheckReport:
     """Turn the faults of a report into warnings if all of them are denials by policy, which may be intended."""
     broken = [item for item in report["Findings"] if item["State"] == BROKEN]
-    if not all(is_denial(item["Subject"], item["Cause"]) for item in broken):
+    if not all(map(codes.POLICY_DENIES.matches, broken)):
         return report
     return conclude(
         [{**item, "State": WARNING} if item in broken else item for item in report["Findings"]],
@@ -185,7 +154,7 @@ def passes(path: PathReport) -> bool:
     return (bool(answered) and answered >= {*path["Services"]}) or (
         len(_deciding_probes(path)) >= max(1, len(path["Services"]))
         and not failed_flows(path)
-        and all(item["State"] != BROKEN and HOST_DOWN not in item["Text"] for item in steps)
+        and all(item["State"] != BROKEN and not codes.TRACE_HOST_UNREACHABLE.matches(item) for item in steps)
     )
 
 
@@ -248,9 +217,11 @@ def _explain(causes: Sequence[FindingReport], symptom: FindingReport) -> bool:
 
 def _merge_unresponsive_router(causes: list[FindingReport]) -> list[FindingReport]:
     """Collapse the link failures caused by an unresponsive router into one finding about that router."""
-    unresponsive = next((item for item in causes if item["Subject"] == "router" and item["Command"]), None)
+    unresponsive = next(
+        (item for item in causes if has_code(item, codes.ROUTER_UNRESPONSIVE, codes.TRACE_HOST_UNREACHABLE)), None
+    )
     links = [item for item in causes if item["Subject"] == LINK]
-    if unresponsive is None or not (links or HOST_DOWN in unresponsive["Cause"]):
+    if unresponsive is None or not (links or codes.TRACE_HOST_UNREACHABLE.matches(unresponsive)):
         return causes
     unresponsive["State"], unresponsive["Seen"] = BROKEN, links[0]["Cause"] if links else ""
     return [item for item in causes if item not in links]
@@ -279,16 +250,4 @@ def _finding(step: StepReport, host: str, *, has_passed: bool = False, is_lossy:
     ):
         return None
     is_broken = step["State"] == BROKEN and not (has_passed and step["Step"] in DISPROVED_BY_REPLY)
-    state: FindingState = BROKEN if is_broken else WARNING
-    if "Cause" not in step:
-        return read_finding(state, step["Step"], host, step["Text"])
-    return finding(
-        state,
-        step["Step"],
-        host,
-        step["Cause"],
-        step["Remedy"],
-        step["Command"],
-        seen=step.get("Seen", ""),
-        safe=step.get("Safe", False),
-    )
+    return as_finding(step, BROKEN if is_broken else WARNING, host)

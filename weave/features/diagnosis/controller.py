@@ -32,6 +32,7 @@ class LazyDiagnosis:
             tasks=(self.run,),
             features={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True},
             messages={kind: partial(self._message, kind) for kind in (TRACE, CHECK, CAPTURE)},
+            metrics=lambda: () if self._service is None else self._service.metrics(),
             refused=self._refused,
         )
 

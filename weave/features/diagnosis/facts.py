@@ -25,6 +25,8 @@ class RouteLookup:
     """The source address of the packets."""
     on_link: str = ""
     """For the route to a host: an interface with a carrier on which that host is on-link; empty if there is none."""
+    errno: int = 0
+    """The error number of `error`."""
 
     @property
     def is_by_rule(self) -> bool:
@@ -140,9 +142,10 @@ class ContainerFacts:
     port: tuple[str, int] = ("", 0)
     """The name and the MTU of the host-side veth."""
 
-    def inside_command(self, command: str) -> str:
-        """Prefix a host command so that it runs in the container's network namespace."""
-        return f"nsenter --net={quote(self.namespace)} {command}"
+    @property
+    def nsenter(self) -> str:
+        """Return the prefix that runs a host command in the container's network namespace."""
+        return f"nsenter --net={quote(self.namespace)} "
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,13 +8,13 @@ from os import getpid
 import trio
 
 from weave.addresses import IPAddress, ip_interface
-from weave.api.check import FindingReport, finding
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.api.report import DnsReport, Report
-from weave.api.trace import WARNING
 from weave.config.settings import Settings
 from weave.errors import WeaveError
-from weave.features.diagnosis.facts import ArpReplies, HostFacts, SharedSettings, SpoofedSource
-from weave.features.diagnosis.findings.containers import container_findings, owners_of, spoofing_findings
+from weave.features.diagnosis.facts import ArpReplies, ContainerFacts, HostFacts, SharedSettings, SpoofedSource
+from weave.features.diagnosis.findings.containers import container_findings, is_configured, owners_of, spoofing_findings
 from weave.features.diagnosis.findings.host import EXTERNAL, host_findings, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.names import DnsResponse, upstream_findings
@@ -71,9 +71,14 @@ class HostChecker:
         host = report["Router"]["NickName"]
         found: list[FindingReport] = []
         spoofed: list[SpoofedSource] = []
+        containers: list[ContainerFacts] = []
 
         async def check_host() -> None:
-            found.extend(await self._check_host(report, host))
+            try:
+                found.extend(await self._check_host(report, host))
+                containers.extend(await self._reader.containers())
+            except WeaveError as exc:
+                found.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
             found.extend(upstream_findings(host, await _name_servers(report["DNS"])))
 
         async def find_spoofing() -> None:
@@ -83,8 +88,11 @@ class HostChecker:
             nursery.start_soon(check_host)
             nursery.start_soon(find_spoofing)
             report, measured = await self._meter.measure(report, is_initiator=is_initiator)
-        known = {token for item in found for token in item["Cause"].replace(",", " ").split()}
-        new = [item for item in spoofed if (item.mac or str(item.address)) not in known]
+        is_guarded = not self._settings.no_source_guard
+        found += container_findings(
+            host, containers, owners_of(report), mtu=report["Bridge"]["MTU"], is_guarded=is_guarded
+        )
+        new = [source for source in spoofed if not any(is_configured(source, container) for container in containers)]
         found += spoofing_findings(host, new, self._reader.container_ports(), owners_of(report))
         alive = [name for name, quality in measured.items() if quality.is_alive]
         reported = [item for item in mesh_findings(report, alive) if is_initiator or item["Subject"] in LOCAL_SUBJECTS]
@@ -112,21 +120,11 @@ class HostChecker:
         return SharedSettings(settings.vxlan_port, "" if settings.no_dns else settings.dns_domain, macs)
 
     async def _check_host(self, report: Report, host: str) -> list[FindingReport]:
-        try:
+        found = await self._evaluate(report)
+        if any(item["Subject"] == REPAIRABLE for item in found):
+            await self._reader.repair()
             found = await self._evaluate(report)
-            if any(item["Subject"] == REPAIRABLE for item in found):
-                await self._reader.repair()
-                found = await self._evaluate(report)
-            found += container_findings(
-                host,
-                await self._reader.containers(),
-                owners_of(report),
-                mtu=report["Bridge"]["MTU"],
-                is_guarded=not self._settings.no_source_guard,
-            )
-        except WeaveError as exc:
-            return [finding(WARNING, "router", host, f"cannot check this host: {exc}")]
-        unmatched = [finding(WARNING, "selector", host, text) for text in await self._policy.unmatched()]
+        unmatched: list[FindingReport] = [{**warning, "Host": host} for warning in await self._policy.unmatched()]
         return [*found, *unmatched]
 
     async def _evaluate(self, report: Report) -> list[FindingReport]:

@@ -13,18 +13,18 @@ from functools import partial
 import trio
 
 from weave.addresses import IPAddress
-from weave.api.check import PACKETS, PacketsReport, PathReport
+from weave.api import codes
+from weave.api.check import PacketsReport, PathReport, has_code
 from weave.api.report import Report
-from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
-from weave.features.diagnosis.conclusion import is_answered, is_denial
+from weave.features.diagnosis.conclusion import is_answered
 from weave.features.diagnosis.findings.packets import NO_ROUTE
 from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, is_denied, untraced
 from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address, bridge_of, named_endpoint
-from weave.features.diagnosis.trace.filters import FORWARDED
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import HOST_STEPS, Tracer
 from weave.mesh.service import MeshService
@@ -37,6 +37,8 @@ MAX_TRACED = 4
 """The number of backends that are traced."""
 BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "service", "router"})
 """The trace steps that apply to a backend, whichever host forwards the connection."""
+ROUTED_DROPS = (codes.FIREWALL_DROPS_ROUTED, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_NOTRACK)
+"""The firewall rules that affect a connection only on the host at which it enters the weave network."""
 Blocks = Mapping[tuple[str, str], StepReport]  # by host and step name
 
 
@@ -99,15 +101,7 @@ class LanPathChecker:
         for local in filter(None, (bridge_of(self._report(), host, dst) for host in hosts[:MAX_SENDERS])):
             path = await self._paths.probe(local, dst, flows, flows)
             if all(item["Verdict"]["Step"] != NO_ROUTE for item in path["Packets"]):
-                path["Names"].append(
-                    step(
-                        "lan",
-                        WARNING,
-                        f"the LAN was not tested: no other host can reach "
-                        f"{dst.address} through the LAN, so {local.host} sent the probes itself",
-                        "test from an external machine",
-                    )
-                )
+                path["Names"].append(codes.LAN_NOT_TESTED.step(address=dst.address, host=local.host))
                 return local, path
         raise LocalError(f"no host can send probes to {dst.address}; test from an external machine")
 
@@ -134,7 +128,7 @@ class LanPathChecker:
             traced = await trace(replace(flow, is_healthy=True))  # policy first: a slow firewall must not hide a denial
             path["Names"] += unevaluated(traced, flow, client.display_name)
             if is_denied(traced):
-                result["Verdict"] = step(PACKETS, BROKEN, f"{flow.display_name}: policy denies {client.display_name}")
+                result["Verdict"] = codes.CLIENT_DENIED.step(flow=flow.display_name, client=client.display_name)
             elif (blocked := blocks(await trace(flow))) or not is_answered(result):
                 result["Verdict"] = client_verdict(
                     result, client.display_name, sender.display_name, blocked, blocks(await trace(flow, sender))
@@ -177,7 +171,8 @@ class LanPathChecker:
             return {
                 **found,
                 "Steps": [
-                    item if is_entry or FORWARDED not in item["Text"] else {**item, "State": WARNING} for item in steps
+                    item if is_entry or not has_code(item, *ROUTED_DROPS) else {**item, "State": WARNING}
+                    for item in steps
                 ],
             }
 
@@ -221,7 +216,7 @@ def blocks(trace: TraceReport) -> Blocks:
         (direction["NickName"], item["Step"]): item
         for direction in reversed(trace[DIRECTIONS])
         for item in direction["Steps"]
-        if (item["Step"] in HOST_STEPS and item["State"] != "ok") or is_denial(item["Step"], item["Text"])
+        if (item["Step"] in HOST_STEPS and item["State"] != "ok") or codes.POLICY_DENIES.matches(item)
     }
 
 
@@ -229,30 +224,25 @@ def client_verdict(
     probes: PacketsReport, client: str, sender: str, client_blocks: Blocks, sender_blocks: Blocks
 ) -> StepReport:
     """Return the verdict for a client: that of the sender's probes, unless something blocks only one of the two."""
-    cause = f"{probes['Flow']}: the probes came from {sender}, not from {client}"
-    own = sorted(
+    only_client = sorted(
         client_blocks.keys() - sender_blocks.keys(), key=lambda key: (client_blocks[key]["State"] != BROKEN, key)
     )
-    if probes["Verdict"]["State"] != BROKEN and own:
-        return step(PACKETS, client_blocks[own[0]]["State"], cause, f"on {own[0][0]}, {client_blocks[own[0]]['Text']}")
-    if probes["Verdict"]["State"] == BROKEN and sender_blocks.keys() > client_blocks.keys():
-        return step(
-            PACKETS, WARNING, f"{cause}, and {min(sender_blocks)[0]} blocks only {sender}", "test from the client"
+    if probes["Verdict"]["State"] != BROKEN and only_client:
+        host, _ = only_client[0]
+        block = client_blocks[only_client[0]]
+        return codes.CLIENT_BLOCKED.step(
+            state=block["State"], flow=probes["Flow"], sender=sender, client=client, host=host, text=block["Text"]
         )
+    if probes["Verdict"]["State"] == BROKEN and sender_blocks.keys() > client_blocks.keys():
+        host, _ = min(sender_blocks)
+        return codes.ONLY_PROBES_BLOCKED.step(flow=probes["Flow"], sender=sender, client=client, host=host)
     return probes["Verdict"]
 
 
 def unevaluated(trace: TraceReport, flow: Flow, client: str) -> list[StepReport]:
     """Return a warning for each host that gave no policy verdict. Probes from another address cannot replace one."""
     return [
-        step(
-            "router",
-            WARNING,
-            f"{flow.display_name}: policy was not evaluated for {client}, because the router or "
-            f"weave-npc on {direction['NickName']} did not respond",
-            "to find the cause, run",
-            "weave check",
-        )
+        codes.CLIENT_POLICY_NOT_EVALUATED.step(flow=flow.display_name, client=client, peer=direction["NickName"])
         for direction in trace[DIRECTIONS]
         if not is_denied(trace)
         and any(item["Step"] in ("router", "policy") and item["State"] != "ok" for item in direction["Steps"])

@@ -6,7 +6,8 @@ from contextlib import closing, suppress
 import trio
 
 from weave.addresses import IPAddress, ip_interface
-from weave.api.report import SLEEVE_STARTS, Report
+from weave.api.legacy_text import link_codes
+from weave.api.report import LinkCode, Report
 from weave.api.text.hosts import EXPOSE
 from weave.features.diagnosis.facts import BurstResult
 from weave.features.diagnosis.gather.bursts import MAX_TARGETS, EchoBurst
@@ -75,7 +76,7 @@ def _modes(report: Report) -> tuple[dict[str, str], dict[str, bool]]:
 
 
 def _is_starting(report: Report) -> bool:
-    return any(link["Reason"].startswith(SLEEVE_STARTS) for link in report["Links"])
+    return any(LinkCode.SLEEVE_STARTING in link_codes(link) for link in report["Links"])
 
 
 async def measure_links(report: Report, *, is_initiator: bool) -> Mapping[str, BurstResult]:

@@ -15,14 +15,16 @@ from functools import partial
 import trio
 
 from weave.addresses import IPAddress, ip_address, ip_interface, is_address
-from weave.api.check import PacketsReport, PathReport, read_finding
+from weave.api import codes
+from weave.api.check import PacketsReport, PathReport, as_step
 from weave.api.flows import FlowReport
+from weave.api.legacy_text import router_warnings
 from weave.api.report import Report
-from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport, step
+from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports, is_answered, is_denial
+from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports, is_answered
 from weave.features.diagnosis.findings.names import candidates, file_steps, names_steps
 from weave.features.diagnosis.findings.packets import unsent
 from weave.features.diagnosis.gather import kernel, names
@@ -30,7 +32,7 @@ from weave.features.diagnosis.prober import Prober
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address, name_variants
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.path import Flow, as_step
+from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.names import PeerName
 from weave.system.concurrency import gather
@@ -169,22 +171,8 @@ class PathChecker:
                 response = await self._calls.call(peer, request)
                 return messages.decode_packets(response), messages.decode_steps(response)
             except WireError as exc:
-                return [], [
-                    step(
-                        "router",
-                        BROKEN,
-                        f"no probe was sent: the router of {display_name} sent an invalid response ({exc})",
-                        f"upgrade weave on {display_name}",
-                    )
-                ]
-        return [], [
-            step(
-                "router",
-                BROKEN,
-                f"no probe was sent: the router of {display_name} does not respond",
-                f"check whether the router of {display_name} is suspended, overloaded or of an older version",
-            )
-        ]
+                return [], [codes.PROBE_RESPONSE_INVALID.step(host=display_name, error=exc)]
+        return [], [codes.PROBE_ROUTER_UNRESPONSIVE.step(host=display_name)]
 
     async def _probe_locally(
         self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
@@ -196,7 +184,7 @@ class PathChecker:
                 return [unsent(src.display_name, flow.display_name, exc)]
             packets.append(sent)
             if sent["Verdict"]["State"] == BROKEN and flow.port:  # such as the errors of failing reconcilers
-                steps += [as_step(read_finding(WARNING, "router", "", text)) for text in report["Router"]["Warnings"]]
+                steps += [as_step({**warning, "State": WARNING}) for warning in router_warnings(report)]
             return steps
 
         async def resolve() -> list[StepReport]:
@@ -234,13 +222,7 @@ class PathChecker:
         full = name_variants(dns, name)
         files = await trio.to_thread.run_sync(names.find_files, self._reader.namespace_of(src), [name, *full])
         if files is None:
-            return [
-                step(
-                    "names",
-                    WARNING,
-                    f"the resolv.conf of {src.display_name} could not be found, so DNS was not checked",
-                )
-            ], []
+            return [codes.DNS_NOT_CHECKED.step(source=src.display_name)], []
         rows = [row for row in dns["Entries"] if row["Hostname"].rstrip(".") in full]
         known = [row["Address"] for row in rows]
         if found := file_steps(src.display_name, name, files, known, is_requested=is_requested):
@@ -279,7 +261,7 @@ def untraced(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TraceReport:
 
 def is_denied(trace: TraceReport) -> bool:
     """Return whether network policy denies the traced packet."""
-    return any(is_denial(item["Step"], item["Text"]) for direction in trace[DIRECTIONS] for item in direction["Steps"])
+    return any(codes.POLICY_DENIES.matches(item) for direction in trace[DIRECTIONS] for item in direction["Steps"])
 
 
 def _unforwarded_port(dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
@@ -287,12 +269,10 @@ def _unforwarded_port(dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
     if dst.server is None or dst.server.target(flow.protocol, flow.port) is not None:
         return []
     ports = ", ".join(f"{protocol}/{port}" for protocol, port in dst.server.ports)
+    remedy = f"use a port that it forwards: {ports}" if ports else "add a service with this external IP"
     return [
-        step(
-            "service",
-            BROKEN,
-            f"{dst.address} ({dst.server.name}) does not forward {flow.display_name}",
-            f"use a port that it forwards: {ports}" if ports else "add a service with this external IP",
+        codes.PORT_NOT_FORWARDED.step(
+            address=dst.address, service=dst.server.name, flow=flow.display_name, remedy=remedy
         )
     ]
 
@@ -318,10 +298,7 @@ def _name_of(report: Report, endpoint: TraceEndpoint) -> str:
     registered = [row["Hostname"].rstrip(".") for row in dns["Entries"] if row["Address"] == str(endpoint.address)]
     if any(endpoint.arg.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower()) for name in registered):
         return endpoint.arg
-    return (
-        registered[0]
-        if registered
-        else ""
-        if is_address(endpoint.arg) or "/" in endpoint.arg or ":" in endpoint.arg
-        else endpoint.arg
-    )
+    if registered:
+        return registered[0]
+    is_name = not (is_address(endpoint.arg) or "/" in endpoint.arg or ":" in endpoint.arg)
+    return endpoint.arg if is_name else ""

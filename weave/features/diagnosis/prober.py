@@ -19,17 +19,26 @@ from functools import partial
 import trio
 
 from weave.addresses import IPAddress, ip_address, is_address
-from weave.api.check import HopReport, PacketsReport
+from weave.api import codes
+from weave.api.check import HopReport, PacketsReport, as_step
 from weave.api.report import Report
-from weave.api.trace import BROKEN, StepReport, step
+from weave.api.trace import StepReport
 from weave.clock import sleep_about
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.features.diagnosis.conclusion import QUALITY, is_answered
 from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
-from weave.features.diagnosis.findings.packets import ANSWERS, PROXY, SIZE, evaluate_probes, lan_fault, large_fault
-from weave.features.diagnosis.findings.quality import LARGE_FIX, quality_findings
+from weave.features.diagnosis.findings.packets import (
+    ANSWERS,
+    PROXY,
+    SIZE,
+    TUNNEL,
+    evaluate_probes,
+    lan_fault,
+    large_fault,
+)
+from weave.features.diagnosis.findings.quality import quality_findings
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import HEADERS, EchoBurst
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter
@@ -38,7 +47,7 @@ from weave.features.diagnosis.gather.process import run
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address, bridge_of, egress_rule, is_external
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_address, decode_hop
-from weave.features.diagnosis.trace.path import Flow, as_step
+from weave.features.diagnosis.trace.path import Flow
 from weave.names import PeerName
 from weave.nft.hooks import HTTP_PROXY, LAN_PROBE
 from weave.system.concurrency import gather
@@ -75,7 +84,7 @@ class Captures:
     def hop_devices(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[str, str]:
         """Return the local interfaces that a probe passes, in order. Each key is a label, such as `tunnel DEVICE`."""
         port = self._reader.hop_of(endpoint)
-        tunnels = {f"tunnel {device}": device for device in self._devices}
+        tunnels = {f"{TUNNEL} {device}": device for device in self._devices}
         return {**port, PROXY: HTTP_PROXY, **tunnels} if is_first else {**tunnels, PROXY: HTTP_PROXY, **port}
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:
@@ -183,7 +192,7 @@ class Prober:
             size = min(item.mss for item in outcomes) or mtu - HEADERS_BYTES
             passes = await self._reader.inside(src, partial(passes_large, source, dst.address, flow.port, size))
             return packets, [] if passes is None else [
-                step(SIZE, "ok", f"{flow.display_name}: segments with {size} bytes pass")
+                codes.LARGE_SEGMENTS_OK.step(flow=flow.display_name, size=size)
                 if passes
                 else {**large_fault(flow.display_name, (src.display_name, dst.display_name), size), "Step": SIZE}
             ]
@@ -194,15 +203,7 @@ class Prober:
                 await opened(), flow, src, watched, hop_devices, padding=mtu - HEADERS[dst.address.version]
             )
             if hops and hops[-1]["Back"] and not any(item.answer for item in outcomes):
-                return packets, [
-                    step(
-                        SIZE,
-                        BROKEN,
-                        f"large packets from {dst.display_name} to {src.display_name} are lost, but small packets pass",
-                        LARGE_FIX,
-                        seen=f"the replies left {dst.display_name}",
-                    )
-                ]
+                return packets, [codes.LARGE_REPLIES_LOST.step(destination=dst.display_name, source=src.display_name)]
         return packets, [
             as_step({**item, "Subject": QUALITY})
             for item in quality_findings(quality, f"{src.display_name} and {dst.display_name}")
@@ -371,7 +372,7 @@ def _report(
 
 def _without_idle_tunnels(hops: Sequence[HopReport]) -> list[HopReport]:
     """Omit the tunnel interfaces of a host that saw no packet. If no tunnel saw a packet, keep the first tunnel."""
-    tunnels = [hop for hop in hops if hop["Place"].startswith("tunnel")]
+    tunnels = [hop for hop in hops if hop["Place"].startswith(TUNNEL)]
     used = [hop for hop in tunnels if hop["There"] or hop["Back"]] or tunnels[:1]
     return [hop for hop in hops if hop in used or hop not in tunnels]
 

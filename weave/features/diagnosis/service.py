@@ -6,11 +6,13 @@ from dataclasses import replace
 
 import trio
 
+from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.control import ExtraAttachment
 from weave.api.report import Report
+from weave.api.samples import Sample, SampleKind
 from weave.api.text.completion import refuse_extra
-from weave.api.trace import TraceReport
+from weave.api.trace import UNCLASSIFIED, TraceReport
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.lifecycle import Containers
@@ -67,6 +69,7 @@ class DiagnosisService:
             linked=linked,
         )
         self.bundles = self.checker.bundles
+        self._finding_counts = Counter[tuple[str, str]]()
         self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls, CAPTURE: self.checker.captures.calls}
 
     def refused(self) -> Counter[str]:
@@ -92,6 +95,29 @@ class DiagnosisService:
         self, source: str | None, destination: str | None, port: str | None, *, repair: bool = True
     ) -> CheckReport:
         """Check all hosts, or the path between two endpoints."""
+        report = await self._check(source, destination, port, repair=repair)
+        known = codes.catalogue()  # the codes of newer routers must not add labels without a limit
+        self._finding_counts.update(
+            (row["Code"] if row["Code"] in known else UNCLASSIFIED, row["State"]) for row in report["Findings"]
+        )
+        return report
+
+    def metrics(self) -> list[Sample]:
+        """Return the number of findings that checks on this host have reported, by code and severity."""
+        return [
+            Sample(
+                "weave_check_findings_total",
+                "Findings of `weave check` on this host.",
+                SampleKind.COUNTER,
+                count,
+                (("code", code), ("severity", severity)),
+            )
+            for (code, severity), count in sorted(self._finding_counts.items())
+        ]
+
+    async def _check(
+        self, source: str | None, destination: str | None, port: str | None, *, repair: bool
+    ) -> CheckReport:
         self._report.expire()
         if source is None and destination is None:
             return await self.checker.all_hosts()

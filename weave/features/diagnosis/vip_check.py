@@ -6,14 +6,13 @@ from dataclasses import replace
 import trio
 
 from weave.addresses import ip_address
-from weave.api.check import CheckReport, FindingReport, finding, is_broken, read_finding
+from weave.api import codes
+from weave.api.check import CheckReport, FindingReport, caused_by, has_code, is_broken
 from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import is_denial
 from weave.features.diagnosis.findings.host import EXTERNAL
-from weave.features.diagnosis.firewall.required_flows import BY_SOURCE
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.trace.endpoints import LAN, TraceEndpoint, at_address, bridge_of, named_endpoint
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
@@ -33,68 +32,46 @@ async def probe_findings(report: Report, servers: Sequence[VirtualServer], check
 
     async def probe(job: tuple[TraceEndpoint, TraceEndpoint, str]) -> list[FindingReport]:
         src, dst, what = job
+        sender = src.display_name if src.record else LAN
         with trio.move_on_after(DEADLINE_S):
             try:
                 if dst.server is None and not await _answers(bridge_of(report, host, src), dst, check):
-                    return [
-                        finding(
-                            WARNING,
-                            "probe",
-                            host,
-                            f"{what} was not tested, because the default gateway of "
-                            f"{host} is missing, is link-local or does not answer ping",
-                            "test it with an external server",
-                            f"weave check {src.display_name} SERVER tcp/443",
-                        )
-                    ]
+                    return [codes.EGRESS_NOT_TESTED.finding(host, target=what, host=host, source=src.display_name)]
                 found = await check(src, dst, QUICK_PING if dst.server is None else ANY_FLOW)
                 if dst.server is None and is_broken(found):  # the gateway may answer ping only from known addresses
                     found = await check(src, dst, replace(ANY_FLOW, resolves=False))
             except WeaveError as exc:
-                return [read_finding(WARNING, "probe", host, f"{what} was not tested: {exc}")]
+                return [codes.ADDRESS_NOT_TESTED.finding(host, target=what, error=exc)]
             return first_fault(found, what)
         return [
-            finding(
-                WARNING,
-                "probe",
-                host,
-                f"the probes of {what} did not finish in {DEADLINE_S:g} s",
-                "for details, run",
-                f"weave check {src.display_name if src.record else LAN} {dst.address}",
+            codes.ADDRESS_TIMED_OUT.finding(
+                host, target=what, deadline_s=DEADLINE_S, sender=sender, address=dst.address
             )
         ]
 
     jobs = [*_egress_paths(report), *_server_paths(report, servers)]
     found = [item for some in await gather(probe, jobs[:MAX_ADDRESSES]) for item in some]
-    return found + [
-        finding(
-            "note",
-            "probe",
-            host,
-            f"only {MAX_ADDRESSES} of {len(jobs)} VIPs and service IPs were probed",
-            "to probe one, run",
-            "weave check lan ADDRESS",
-        )
-    ] * (len(jobs) > MAX_ADDRESSES)
+    if len(jobs) > MAX_ADDRESSES:
+        found.append(codes.TOO_MANY_ADDRESSES.finding(host, max_addresses=MAX_ADDRESSES, count=len(jobs)))
+    return found
 
 
 def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
     """Return a path's first fault, skipping policy denials. Skip VIPs without an owner too: routers report them."""
     is_complete = all(item["Subject"] != "router" for item in found["Findings"])  # a silent router may hide a denial
-    for item in found["Findings"]:
-        if item["State"] == BROKEN and item["Subject"] != "vip" and not is_denial(item["Subject"], item["Cause"]):
-            result = "was not tested" if (is_filtered := BY_SOURCE in item["Cause"]) else "does not work"
-            return [
-                finding(
-                    BROKEN if is_complete and not is_filtered else WARNING,
-                    item["Subject"],
-                    item["Host"],
-                    f"{what} {result}: {item['Cause']}",
-                    item["Remedy"],
-                    item["Command"],
-                    seen=item["Seen"],
-                )
-            ]
+    for fault in found["Findings"]:
+        if fault["State"] != BROKEN or fault["Subject"] == "vip" or codes.POLICY_DENIES.matches(fault):
+            continue
+        if has_code(fault, codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE):
+            return [caused_by(codes.PROBES_NOT_ALLOWED.finding(fault["Host"], target=what), fault)]
+        symptom: FindingReport = {
+            **fault,
+            "State": BROKEN if is_complete else WARNING,
+            "Cause": f"{what} does not work",
+            "Other": "",
+            "Safe": False,
+        }
+        return [caused_by(symptom, fault)]
     return []
 
 

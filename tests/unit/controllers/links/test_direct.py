@@ -5,10 +5,10 @@ from unittest import mock
 
 import pytest
 
-from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED
+from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.adopted_entries import AdoptedEntries
 from weave.controllers.links.direct import DIRECT, DirectPaths, candidate, offer, shown
-from weave.controllers.links.underlay import LinkDecision
+from weave.controllers.links.underlay import LinkDecision, degrade
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import DirectPeer, Endpoint
@@ -18,7 +18,7 @@ THERE = ip_address("192.0.2.2")
 LAN, RANGE, OTHER_RANGE = ip_network("192.0.2.0/24"), ip_network("10.32.0.0/12"), ip_network("10.0.0.0/16")
 PLAIN = LinkDecision(NAME, "h2", MODE_VXLAN, THERE, "no password is set", THERE)
 SEALED = LinkDecision(NAME, "h2", MODE_SLEEVE, THERE, "a password is set")
-FAILED = LinkDecision(NAME, "h2", MODE_SLEEVE, THERE, f"{VXLAN_FAILED}: no probe was answered")
+FAILED = degrade(PLAIN, "no answer")
 
 
 def peer(**features: object) -> PeerView:

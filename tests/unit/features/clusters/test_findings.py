@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.unit.api.fake import report
-from weave.api.check import read_finding
+from weave.api.legacy_text import read_finding
 from weave.controllers.lww import Versioned
 from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
 from weave.features.clusters.gossip import decode_cluster

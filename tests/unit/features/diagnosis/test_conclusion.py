@@ -11,7 +11,7 @@ from tests.unit.api.fake import a_trace
 from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import tried
 from weave.api.trace import StepReport, step
-from weave.features.diagnosis.conclusion import HOST_DOWN, compare_ping_with_ports, path_report, tolerate_denials
+from weave.features.diagnosis.conclusion import compare_ping_with_ports, path_report, tolerate_denials
 from weave.features.diagnosis.findings.packets import PROXY, SIZE
 from weave.features.diagnosis.lan_check import unevaluated
 from weave.features.diagnosis.trace.path import Flow
@@ -66,7 +66,7 @@ DROP = step("firewall", "broken", "a rule drops tcp/5432", "accept it", "nft ...
 
 
 BOTH = ("tcp/5432", "tcp/9090")
-DENIAL = step("policy", "broken", "tcp/9090: ingress is denied: default/db", "change the policy")
+DENIAL = step("policy", "broken", "tcp/9090: ingress is denied: default/db", "change the policy", code="policy-denies")
 
 
 def test_one_failing_port_fails_the_check() -> None:
@@ -111,7 +111,7 @@ def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
     unresponsive: PacketsReport = {**sent("udp/53", 3), "Answered": 0}
     assert outcome(path(unresponsive, services=("udp/53",)))[0] == "ok"
     assert outcome(path(unresponsive, services=("udp/53",), cause=DROP))[0] == "broken"
-    down = step("router", "doubt", f"the router of h2 {HOST_DOWN}", "", "weave check")
+    down = step("router", "doubt", "h2 is down", code="trace-host-unreachable")
     assert outcome(path(unresponsive, services=("udp/53",), cause=down))[2] == [("broken", "router", "")]
 
 

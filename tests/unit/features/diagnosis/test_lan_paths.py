@@ -16,7 +16,6 @@ from weave.api.check import PacketsReport
 from weave.api.trace import step
 from weave.features.diagnosis.conclusion import path_report
 from weave.features.diagnosis.facts import HostNetwork, NamespaceState, RouteLookup
-from weave.features.diagnosis.firewall.required_flows import BY_SOURCE
 from weave.features.diagnosis.firewall.ruleset import ListedChain, ListedRuleset
 from weave.features.diagnosis.lan_check import blocks, client_verdict
 from weave.features.diagnosis.trace.endpoints import find_endpoints
@@ -48,7 +47,7 @@ def on_owner(flow: Flow, rules: ListedRuleset, route: RouteLookup = UPLINK) -> d
 )
 def test_a_drop_on_the_owner_of_a_vip_says_whether_the_source_matters(rules: ListedRuleset, is_by_source: bool) -> None:
     state, text = on_owner(VIP, rules)["firewall"]
-    assert (state, BY_SOURCE in text) == ("broken", is_by_source)
+    assert (state, "source address" in text) == ("broken", is_by_source)
 
 
 def test_the_owner_of_a_vip_needs_a_return_route() -> None:
@@ -121,6 +120,6 @@ def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(
 
 
 def test_a_vip_behind_an_allowlist_is_untested_rather_than_broken() -> None:
-    blocked = path(SHUT, cause=step("firewall", "broken", f"a rule drops tcp/80{BY_SOURCE}"))
+    blocked = path(SHUT, cause=step("firewall", "broken", "a rule drops tcp/80", code="firewall-drops-source"))
     [item] = first_fault(path_report([blocked]), "the VIP")
     assert (item["State"], item["Cause"].partition(":")[0]) == ("doubt", "the VIP was not tested")

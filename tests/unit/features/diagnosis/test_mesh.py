@@ -127,7 +127,7 @@ def cloned(reported: Report) -> None:
     reported["Router"]["Warnings"].append("another machine runs with the key of this peer (x); stop the copy")
     reported["Router"]["Connections"].append(failure("10.0.0.3", Reason.CLONED_IDENTITY.sentence))
     assert reported["IPAM"] is not None
-    reported["IPAM"]["Conflicts"] = ["another machine runs with the key of this peer and owns the same addresses"]
+    reported["IPAM"]["Status"] = "conflict: another machine runs with the key of this peer and owns the same addresses"
 
 
 def upstream(reported: Report) -> None:
@@ -192,7 +192,8 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (
         link(Reason=f"no password is set; {NOT_DIRECT}: probes are no longer answered"),
         "note link: traffic to h2 is encapsulated, although --direct-subnets allows direct routing: "
-        "probes are no longer answered; check whether a switch drops packets with container source addresses",
+        "probes are no longer answered; if probes are lost, check whether a switch "
+        "drops packets with container source addresses",
     ),
     (
         ipam(Conflicts=["h3 runs another ring; run `weave reset` there"]),

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from dnslib import RCODE, RR, DNSRecord
 
+from weave.api.check import finding
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, names_steps, read_resolv_conf
 from weave.features.diagnosis.gather import names
@@ -71,7 +72,7 @@ FOREIGN = ResolvConf(("192.0.2.53",))
             ResolvConf((WEAVE_DNS,)),
             [DnsResponse(WEAVE_DNS, "db.", failure="Connection refused")],
             "broken",
-            "firewalls for the cause",
+            "allow udp/53",
         ),
         (
             CONF,
@@ -139,7 +140,7 @@ def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> Non
             [WEAVE_DNS],
             is_requested=True,
             upstream=["192.0.2.53"],
-            denial="policy blocks DNS",
+            denial=finding("doubt", "names", "", "policy blocks DNS"),
         )[0]["Text"]
         for response in (SILENT, FOUND)
     ] == ["web cannot resolve db: policy blocks DNS", "web resolves db to 10.40.0.1 via 10.32.0.1"]

@@ -164,7 +164,7 @@ def test_a_packet_that_was_never_captured_was_rejected_by_the_sender() -> None:
 
 @pytest.mark.parametrize(("there", "name"), [(0, NO_ROUTE), (2, "packets")])
 def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(there: int, name: str) -> None:
-    assert evaluate_probes("tcp/80", ENDS, ["Network is unreachable"], None, hops(there, 0), "h2")["Step"] == name
+    assert evaluate_probes("tcp/80", ENDS, ["no route"], None, hops(there, 0), "h2")["Step"] == name
 
 
 def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> None:

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.api.check import FindingReport, finding
-from weave.api.trace import StepReport
+from weave.api.trace import StepReport, step
 from weave.features.diagnosis.trace.messages import (
     MAX_STEPS,
     MAX_TEXT,
@@ -20,7 +20,7 @@ from weave.features.diagnosis.trace.messages import (
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow
 from weave.wire import Plain, WireError, expect_map, pack, unpack
 
-STEP: StepReport = {"Step": "link", "State": "doubt", "Text": "vxlan to 10.0.0.9"}
+STEP: StepReport = step("link", "doubt", "vxlan to 10.0.0.9")
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 c1 10.32.0.9 on h1 (here)   h1 itself 10.32.0.1   c2 10.40.0.1 on h2, by VXLAN to 10.0.0.9
 """
 
+import errno
 from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import ip_address, ip_interface, ip_network
@@ -171,7 +172,7 @@ def gateway(address: str = "10.32.0.1", **changes: Any) -> KernelState:
     return replace(routed("ethwe", gateway=ip_address(address)), **changes)
 
 
-NO_ROUTE = routed(error="Network is unreachable")
+NO_ROUTE = routed(error="Network is unreachable", errno=errno.ENETUNREACH)
 ROUTES = [
     (gateway(), "c2", "broken", "subnets are isolated by default"),
     (routed("eth1"), "c2", "broken", "10.40.0.1 is not in the subnet of 10.32.0.9 (10.32.0.0/16)"),
@@ -283,7 +284,7 @@ LINKS = [
     (
         unreachable,
         "doubt",
-        "the router of h2 cannot be reached; the existing data path stays in use: vxlan to 10.0.0.9",
+        "the router of h2 cannot be reached, but the existing data path stays in use: vxlan to 10.0.0.9",
     ),
     (unknown, "broken", "h2 is no longer part of the mesh"),
     (link(Mode="none", Reason="that peer cannot"), "broken", "there is no link to h2: that peer cannot"),
@@ -366,7 +367,7 @@ EGRESS = [
     ),
     (egress_route(RouteLookup("lo"), ipv4_ip_forward="0"), "ok", "192.0.2.1 is an address of this host"),
     (
-        egress_route(RouteLookup(error="Invalid cross-device link"), ipv4_ip_forward="1"),
+        egress_route(RouteLookup(error="Invalid cross-device link", errno=errno.EXDEV), ipv4_ip_forward="1"),
         "broken",
         "reverse path filter",
     ),

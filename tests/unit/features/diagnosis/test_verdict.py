@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from weave.api.check import FindingReport, complete, conclude, finding, is_well, read_finding
+from weave.api.check import FindingReport, conclude, finding, is_well
+from weave.api.legacy_text import complete, read_finding
 from weave.api.text.check import render_check
 from weave.features.diagnosis.findings.network import unresponsive_router
 from weave.features.diagnosis.findings.verdict import merge_findings
@@ -54,7 +55,9 @@ def test_a_queue_is_the_cause_of_a_slow_link_and_a_filter_of_one_that_carries_no
 def test_a_stopped_sleeve_and_an_uncertain_rule_explain_a_lossy_link() -> None:
     lossy = {**link("h1", "h2", "doubt", "20% are lost"), "Seen": "48 of 60 came back"}
     sleeve = finding("broken", "sleeve", "h2", "the sleeve process 7 is stopped", "", "kill -CONT 7")
-    rule = finding("doubt", "firewall", "h2", "perhaps: a rule drops UDP 6784", "accept it", "nft ...", other="h1")
+    rule = finding(
+        "doubt", "firewall", "h2", "a rule drops UDP 6784", "accept it", "nft ...", other="h1", code="firewall-may-drop"
+    )
     for cause in (sleeve, rule):
         assert merge_findings([lossy, cause]) == [{**cause, "Seen": "20% are lost"}]
 

@@ -4,10 +4,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from shlex import quote
 
 from weave.addresses import IPAddress, IPInterface
-from weave.api.check import FindingReport, finding
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.api.report import Report
 from weave.api.text.ids import SHORT_CHARACTERS
-from weave.api.trace import BROKEN, WARNING
+from weave.api.trace import BROKEN
 from weave.features.diagnosis.facts import ContainerFacts, Listener, SpoofedSource
 
 
@@ -60,6 +61,13 @@ def container_name(container: str, names: Mapping[str, str]) -> str:
     return names.get(container) or container.rpartition(".")[2][:SHORT_CHARACTERS]
 
 
+def is_configured(source: SpoofedSource, container: ContainerFacts) -> bool:
+    """Return whether a spoofed source is configured on the container's interface. `container_findings` reports that."""
+    inside = container.inside
+    is_own = source.mac == inside.mac or any(address.ip == source.address for address in inside.addresses)
+    return is_own and source.port == container.port[0]
+
+
 def spoofing_findings(
     host: str, sources: Iterable[SpoofedSource], display_names: Mapping[str, str], owners: Mapping[str, str]
 ) -> Iterator[FindingReport]:
@@ -67,74 +75,41 @@ def spoofing_findings(
     for item in sources:
         display_name = display_names.get(item.port, "a container")
         if item.mac:
-            yield finding(
-                BROKEN,
-                "container",
-                host,
-                f"{display_name} sends from the MAC {item.mac}, which weave did not "
-                "assign to it, so the source guard drops these packets",
-                "if the container runs a bridge, "
-                "macvlan or VM, masquerade that traffic, or start this host's router with --no-source-guard",
-            )
+            yield codes.SPOOFED_MAC.finding(host, container=display_name, mac=item.mac)
             continue
         owner = owners.get(str(item.address))
         status = f"is assigned to {owner}" if owner else "weave did not assign to it"
-        yield finding(
-            BROKEN,
-            "container",
-            host,
-            f"{display_name} sends from {item.address}, which {status}, so the source guard drops these packets",
-            f"assign the address to {display_name} with `weave attach`, or masquerade the traffic that "
-            f"{display_name} forwards",
-        )
+        yield codes.SPOOFED_ADDRESS.finding(host, container=display_name, address=item.address, status=status)
 
 
 def _interface(host: str, item: ContainerFacts, mtu: int, *, is_guarded: bool) -> Iterator[FindingReport]:
-    def wrong(cause: str, command: str) -> FindingReport:
-        return finding(BROKEN, "container", host, cause, "", item.inside_command(command), safe=True)
 
     name, inside, (port, port_mtu) = item.interface, item.inside, item.port
     if not inside.is_up:
-        yield wrong(f"{name} is down in {item.display_name}", f"ip link set {name} up")
+        yield codes.INTERFACE_DOWN.finding(host, interface=name, container=item.display_name, nsenter=item.nsenter)
         return
     if not inside.has_arp:
-        yield wrong(
-            f"{name} of {item.display_name} has ARP disabled (NOARP), so it cannot reach other containers",
-            f"ip link set {name} arp on",
-        )
+        yield codes.ARP_DISABLED.finding(host, interface=name, container=item.display_name, nsenter=item.nsenter)
     if inside.mac != item.mac and is_guarded:
-        yield wrong(
-            f"{name} of {item.display_name} has the MAC {inside.mac} instead of {item.mac}, so the source guard drops "
-            "its packets",
-            f"ip link set {name} address {item.mac}",
+        yield codes.MAC_CHANGED.finding(
+            host, interface=name, container=item.display_name, actual_mac=inside.mac, mac=item.mac, nsenter=item.nsenter
         )
     if inside.mtu > mtu:
-        yield wrong(
-            f"{name} of {item.display_name} has MTU {inside.mtu}, but the weave network has MTU {mtu}, so larger "
-            "packets are lost",
-            f"ip link set {name} mtu {mtu}",
+        yield codes.MTU_TOO_LARGE.finding(
+            host, interface=name, container=item.display_name, actual_mtu=inside.mtu, mtu=mtu, nsenter=item.nsenter
         )
     elif 0 < port_mtu < inside.mtu:
-        yield finding(
-            BROKEN,
-            "container",
-            host,
-            f"the host-side veth {port} of {item.display_name} has MTU {port_mtu} "
-            f"instead of {inside.mtu}, so large packets are lost",
-            "",
-            f"ip link set {port} mtu {inside.mtu}",
-            safe=True,
+        yield codes.VETH_MTU_TOO_SMALL.finding(
+            host, port=port, container=item.display_name, port_mtu=port_mtu, actual_mtu=inside.mtu
         )
     for address in (lost for lost in item.addresses if lost.ip not in {found.ip for found in inside.addresses}):
         if address.version == 6 and not inside.has_ipv6:
-            yield wrong(
-                f"IPv6 is disabled on {name} in {item.display_name}, so it lost its address {address.ip}",
-                f"sh -c 'sysctl -w net.ipv6.conf.{name}.disable_ipv6=0; ip address add {address} dev {name}'",
+            yield codes.IPV6_DISABLED.finding(
+                host, interface=name, container=item.display_name, ip=address.ip, nsenter=item.nsenter, address=address
             )
         else:
-            yield wrong(
-                f"{name} in {item.display_name} is missing the address {address.ip}",
-                f"ip address add {address} dev {name}",
+            yield codes.ADDRESS_MISSING.finding(
+                host, interface=name, container=item.display_name, ip=address.ip, nsenter=item.nsenter, address=address
             )
 
 
@@ -142,49 +117,28 @@ def _unassigned(host: str, item: ContainerFacts, address: IPInterface, owner: st
     """Return the finding for a container that uses an address not assigned to it. `owner` is the assignee, if any."""
     subnet = next((assigned.network for assigned in item.addresses if address.ip in assigned.network), None)
     if item.inside.is_temporary and address.version == 6 and subnet is not None:
-        return finding(
-            BROKEN,
-            "container",
-            host,
-            f"{item.display_name} sends from the temporary (privacy) IPv6 address "
-            f"{address.ip}, so the source guard drops its packets",
-            "disable temporary addresses",
-            item.inside_command(f"sysctl -w net.ipv6.conf.{item.interface}.use_tempaddr=0"),
-            safe=True,
+        return codes.TEMPORARY_ADDRESS.finding(
+            host, container=item.display_name, ip=address.ip, nsenter=item.nsenter, interface=item.interface
         )
     cidr = f"{address.ip}/{(subnet or address.network).prefixlen}"
     if owner:
-        return finding(
-            BROKEN,
-            "container",
+        return codes.ADDRESS_OF_OTHER_CONTAINER.finding(
             host,
-            f"{item.display_name} uses {address.ip}, which is assigned to {owner}, so "
-            "the source guard drops packets from this address",
-            f"detach {cidr} from {owner}, then assign it to {item.display_name}",
-            f"weave attach {cidr} {quote(item.container_id)}",
+            container=item.display_name,
+            ip=address.ip,
+            owner=owner,
+            cidr=cidr,
+            container_id=quote(item.container_id),
         )
-    return finding(
-        WARNING,
-        "container",
-        host,
-        f"{item.display_name} has the address {address.ip}, which weave did not assign "
-        "to it, so the source guard drops packets from this address",
-        "remove the address, or assign it to the container",
-        f"weave attach {cidr} {quote(item.container_id)}",
+    return codes.ADDRESS_UNASSIGNED.finding(
+        host, container=item.display_name, ip=address.ip, cidr=cidr, container_id=quote(item.container_id)
     )
 
 
 def stuck_finding(host: str, container: str, listener: Listener) -> FindingReport:
     """Return the finding for a server that has stopped accepting connections or reading datagrams."""
-    symptom, unread = "is not reading its socket, and the receive queue is full", "bytes were not read"
     if listener.protocol == "tcp":
-        symptom = f"is not accepting connections ({listener.waiting} are queued)"
-        unread = "connections were not accepted"
-    return finding(
-        BROKEN,
-        "service",
-        host,
-        f"the process that listens on {listener.protocol}/{listener.port} in {container} {symptom}",
-        "restart the process, or find out why it is blocked",
-        seen=f"{listener.waiting} {unread} for one second",
-    )
+        return codes.SERVER_NOT_ACCEPTING.finding(
+            host, port=listener.port, container=container, waiting=listener.waiting
+        )
+    return codes.SERVER_NOT_READING.finding(host, port=listener.port, container=container, waiting=listener.waiting)

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 
 from weave.addresses import IPAddress, host_of, ip_address, ip_interface
-from weave.api.check import FindingReport, problem
-from weave.api.report import PLAIN, VXLAN_FAILED, Report
-from weave.api.trace import BROKEN, WARNING
+from weave.api import codes
+from weave.api.check import FindingReport
+from weave.api.legacy_text import link_codes
+from weave.api.report import PLAIN, LinkCode, Report
 from weave.features.diagnosis.facts import BridgePort, HostFacts, HostNetwork, ProcessFacts, RouteLookup
-from weave.features.diagnosis.findings.underlay import MTU
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
 from weave.features.diagnosis.firewall.required_flows import RequiredFlow, drops, forwarded, received, tunnel_flows
 
@@ -57,14 +57,7 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
 def forwarding_findings(network: HostNetwork, version: int) -> list[FindingReport]:
     """Return a finding if IP forwarding is disabled: on the whole host, on the bridge, or on the uplink."""
     return [
-        problem(
-            BROKEN,
-            "settings",
-            f"net.{name} is 0, so this host does not forward between containers and external networks",
-            "",
-            f"sysctl -w net.{name}=1",
-            safe=True,
-        )
+        codes.FORWARDING_DISABLED.finding(name=name)
         for name, value in network.settings.items()
         if value == "0" and name.startswith(f"ipv{version}.") and "forward" in name
     ][:1]
@@ -74,15 +67,7 @@ def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
     yield from forwarding_findings(facts.network, 4) if is_gateway else ()
     count, limit = (int(facts.network.settings.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
-        yield problem(
-            BROKEN,
-            "settings",
-            f"the conntrack table has {count} of at most {limit} entries, and the kernel "
-            "drops new connections when it is full",
-            "",
-            f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}",
-            safe=True,
-        )
+        yield codes.CONNTRACK_FULL.finding(count=count, limit=limit, raised_limit=2 * limit)
 
 
 # -- packets ----------------------------------------------------------------------------------------------------------
@@ -159,16 +144,10 @@ def _routes(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
             route = misrouted.get(address)
             if route is not None and route.device not in reported:
                 reported.add(route.device)
-                what = f"container addresses such as {address}"
-                yield problem(
-                    BROKEN,
-                    "route",
-                    f"this host routes {what} via {route.device} instead of via the bridge {bridge}"
-                    if route.device
-                    else f"a route of this host rejects {what} ({route.error})",
-                    "remove the conflicting route. To show the route, run",
-                    f"ip route get {address}",
-                )
+                if route.device:
+                    yield codes.CONTAINERS_MISROUTED.finding(address=address, device=route.device, bridge=bridge)
+                else:
+                    yield codes.CONTAINERS_UNROUTABLE.finding(address=address, error=route.error)
 
 
 def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
@@ -176,18 +155,12 @@ def _other_source(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
     known = own_addresses(report)
     for link in report["Links"]:
         remote, own = host_of(link["Address"]), known.get(link["Peer"])
-        if remote is None or own is None or VXLAN_FAILED not in link["Reason"]:
+        if remote is None or own is None or LinkCode.VXLAN_FAILED not in link_codes(link):
             continue
         source = facts.routes.get(remote, RouteLookup()).source
         if source not in (None, own) and facts.routes.get(own, RouteLookup()).device == "lo":  # otherwise it is NAT
-            yield problem(
-                WARNING,
-                "route",
-                f"this host sends to {link['NickName']} from {source}, but "
-                f"{link['NickName']} accepts its VXLAN packets only from {own}, so traffic uses the slower "
-                "sleeve tunnel",
-                f"set `src {own}` on the route, or start this router with --advertise-address {source}",
-                other=link["NickName"],
+            yield codes.VXLAN_SOURCE_MISMATCH.finding(
+                other=link["NickName"], peer=link["NickName"], source=source, own=own
             )
 
 
@@ -211,18 +184,11 @@ def _underlay_mtu(report: Report, facts: HostFacts) -> Iterator[FindingReport]:
         if (
             device in reported
             or not 0 < facts.mtus.get(device, 0) < needed
-            or not (VXLAN_FAILED in link["Reason"] or link["Mode"] in PLAIN)
+            or not (LinkCode.VXLAN_FAILED in link_codes(link) or link["Mode"] in PLAIN)
         ):
             continue
         reported.add(device)
-        yield problem(
-            WARNING,
-            MTU,
-            f"{device} has MTU {facts.mtus[device]}, but VXLAN needs {needed}, so large "
-            "container packets are slow or lost",
-            f"start one router with a smaller --mtu, or raise the MTU of {device}",
-            f"ip link set {device} mtu {needed}",
-        )
+        yield codes.UNDERLAY_MTU_TOO_SMALL.finding(device=device, mtu=facts.mtus[device], needed=needed)
 
 
 def underlay_addresses(report: Report) -> dict[IPAddress, str]:
@@ -250,50 +216,24 @@ def route_to_host(remote: IPAddress, route: RouteLookup, name: str, bridge: str)
     host = f"{name} at {remote}" if name else f"{remote}"
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
     if not route.device:
-        yield problem(
-            BROKEN,
-            "route",
-            f"this host has no usable route to {host} ({route.error})",
-            "add or correct the route. To show the route, run",
-            f"ip route get {remote}",
-            other=name,
-        )
+        yield codes.PEER_UNROUTABLE.finding(other=name, host=host, error=route.error, remote=remote)
     elif route.device == bridge or (route.on_link not in ("", route.device) and not is_local):
-        yield problem(
-            BROKEN,
-            "route",
-            f"this host routes packets for {host} via {route.device}"
-            + (f", although the peer is on-link on {route.on_link}" if route.on_link else ""),
-            "remove the conflicting route. To show the route, run",
-            f"ip route get {remote}",
-            other=name,
-        )
+        on_link = f", although the peer is on-link on {route.on_link}" if route.on_link else ""
+        yield codes.PEER_MISROUTED.finding(other=name, host=host, device=route.device, on_link=on_link, remote=remote)
 
 
 def port_findings(port: BridgePort, container: str) -> Iterator[FindingReport]:
     """Yield a finding if a bridge port does not forward. `container` is the name to use if the port is a veth."""
     is_veth = port.name.startswith(CONTAINER_PORT)
     if is_veth and port.is_isolated:
-        yield problem(
-            BROKEN,
-            "forwarding",
-            f"the bridge port {port.name} is isolated, so {container} cannot reach containers on other hosts",
-            "",
-            f"bridge link set dev {port.name} isolated off",
-            safe=True,
-        )
-    elif not (port.is_up and port.is_forwarding):
-        fix = f"bridge link set dev {port.name} state 3" if port.is_up else f"ip link set {port.name} up"
-        yield problem(
-            BROKEN,
-            "container" if is_veth else "forwarding",
-            f"the bridge port {port.name} "
-            f"{'is not forwarding' if port.is_up else 'is down'}, so "
-            f"{f'{container} is' if is_veth else 'other hosts are'} unreachable",
-            "",
-            fix,
-            safe=True,
-        )
+        yield codes.BRIDGE_PORT_ISOLATED.finding(port=port.name, container=container)
+        return
+    subject = "container" if is_veth else "forwarding"
+    affected = f"{container} is" if is_veth else "other hosts are"
+    if not port.is_up:
+        yield codes.BRIDGE_PORT_DOWN.finding(subject=subject, port=port.name, affected=affected)
+    elif not port.is_forwarding:
+        yield codes.BRIDGE_PORT_BLOCKED.finding(subject=subject, port=port.name, affected=affected)
 
 
 # -- processes and disk -----------------------------------------------------------------------------------------------
@@ -305,56 +245,21 @@ def process_problems(facts: HostFacts) -> Iterator[FindingReport]:
         if found is not None:
             yield from _process(name, found)
     if facts.disk is not None and facts.disk.is_read_only:
-        yield problem(
-            BROKEN,
-            "disk",
-            f"the file system of {facts.disk.path} is read-only, so no address can be allocated",
-            "check `dmesg` for disk errors, then remount the file system",
-            f"mount -o remount,rw $(findmnt -nT {facts.disk.path} -o TARGET)",
-        )
+        yield codes.DISK_READ_ONLY.finding(path=facts.disk.path)
     elif facts.disk is not None and facts.disk.free_bytes < MIN_FREE_BYTES:
-        yield problem(
-            BROKEN,
-            "disk",
-            f"the disk of {facts.disk.path} is full ({facts.disk.free_bytes >> 20} MiB "
-            "free), so no address can be allocated",
-            "free some disk space",
-        )
+        yield codes.DISK_FULL.finding(path=facts.disk.path, free_mib=facts.disk.free_bytes >> 20)
     if facts.delay_s > MAX_DELAY_S:
-        yield problem(
-            WARNING,
-            "cpu",
-            f"the router waited {facts.delay_s:.1f} s for CPU time",
-            "add CPU capacity to this host, or raise the priority of the router",
-        )
+        yield codes.CPU_STARVED.finding(delay_s=facts.delay_s)
     if facts.is_policy_stopped:
-        yield problem(BROKEN, "policy", NPC_STOPPED, NPC_FIX)
+        yield codes.NPC_STOPPED.finding()
 
 
 def _process(name: str, found: ProcessFacts) -> Iterator[FindingReport]:
     if found.state in ("T", "t"):
-        command = f"kill -CONT {found.pid}"
-        yield problem(
-            BROKEN,
-            name,
-            f"the {name} process {found.pid} is stopped (state T), for example by SIGSTOP",
-            f"`{command}` resumes it",
-            command,
-            safe=True,
-        )
+        yield codes.PROCESS_STOPPED.finding(subject=name, name=name, pid=found.pid)
     elif found.state == "D":
-        yield problem(
-            WARNING,
-            name,
-            f"the {name} process {found.pid} is blocked on disk I/O or in the kernel (state D)",
-            "check the kernel log",
-            "dmesg",
-        )
+        yield codes.PROCESS_BLOCKED.finding(subject=name, name=name, pid=found.pid)
     if found.file_limit and found.open_files >= MAX_USAGE * found.file_limit:
-        yield problem(
-            BROKEN,
-            name,
-            f"the {name} process {found.pid} has {found.open_files} of at most "
-            f"{found.file_limit} file descriptors open",
-            "raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
+        yield codes.FILE_LIMIT_REACHED.finding(
+            subject=name, name=name, pid=found.pid, open_files=found.open_files, file_limit=found.file_limit
         )

@@ -5,10 +5,10 @@ No I/O.
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 
-from weave.api.check import FindingReport, finding
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api import codes
+from weave.api.check import FindingReport
+from weave.api.trace import BROKEN, WARNING, State, StepReport
 from weave.dns.resolv_conf import name_servers
 
 DEFAULT_NDOTS = 1
@@ -16,12 +16,11 @@ SLOW_UPSTREAM_S = 1.0
 """The threshold for a slow upstream server. A recursive lookup may normally take several hundred milliseconds."""
 UPSTREAM_FIX = "correct the host's /etc/resolv.conf, or select another file with --resolv-conf"
 DNS_ARGS_FIX = "start the container with the options that `weave dns-args` prints"
-NO_ROUTE_FIX = "run `weave expose net:SUBNET` for the container's subnet, and use that address as its nameserver"
+
 SLOW_S = 0.7
 """The threshold for a slow response to a container. Such a response delays every new connection noticeably."""
 MAX_SERVERS = 3
 """The maximum number of nameservers that glibc reads from resolv.conf."""
-_step = partial(step, "names")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +54,8 @@ class DnsResponse:
     """The error of a failed lookup, such as NXDOMAIN."""
     seconds: float = 0.0
     """The response time."""
+    is_unroutable: bool = False
+    """The query was not sent, because the client has no route to the server."""
 
 
 def read_resolv_conf(text: str) -> ResolvConf:
@@ -91,19 +92,19 @@ def file_steps(
     conflicting = [address for address in files.listed if address not in known]
     if conflicting and known:
         return [
-            _step(
-                BROKEN if is_requested else WARNING,
-                f"/etc/hosts of {display_name} maps {name} to "
-                f"{', '.join(conflicting)}, but its address is {', '.join(sorted(known))}; remove the entry for "
-                f"{conflicting[0]} from that file",
+            codes.HOSTS_FILE_CONFLICT.step(
+                state=BROKEN if is_requested else WARNING,
+                container=display_name,
+                name=name,
+                conflicting=", ".join(conflicting),
+                known=", ".join(sorted(known)),
+                entry=conflicting[0],
             )
         ]
     if files.listed:
-        return [_step("ok", f"/etc/hosts of {display_name} maps {name} to {', '.join(files.listed)}")]
+        return [codes.HOSTS_FILE_OK.step(container=display_name, name=name, listed=", ".join(files.listed))]
     if not files.uses_dns:
-        return [
-            _step(BROKEN, f"DNS is disabled in /etc/nsswitch.conf of {display_name}; add `dns` to the `hosts:` line")
-        ]
+        return [codes.DNS_DISABLED.step(container=display_name)]
     return []
 
 
@@ -126,7 +127,7 @@ def names_steps(
     is_requested: bool,
     lost: str = "",
     upstream: Collection[str] = (),
-    denial: str = "",
+    denial: FindingReport | None = None,
 ) -> list[StepReport]:
     """Return the trace steps that report whether a container can resolve a name.
 
@@ -136,69 +137,68 @@ def names_steps(
     DNS servers if the name is external. `denial` explains that network policy blocks queries to weave DNS.
     """
 
-    def failed(why: str) -> list[StepReport]:
-        return [_step(BROKEN if is_requested else WARNING, f"{display_name} cannot resolve {name}: {why}")]
-
     if not conf.servers:
-        return [_step(WARNING, f"the resolv.conf of {display_name} lists no nameserver; {DNS_ARGS_FIX}")]
-    unresponsive = [response.server for response in responses if response.failure and response.failure != "NXDOMAIN"]
-    slow = next((response for response in responses if response.seconds >= SLOW_S), None)
-    found = next((response for response in responses if response.addresses), None)
-    foreign = (
-        ""
-        if set(conf.servers) & set(weave_dns)
-        else (f", and it is not weave DNS ({', '.join(weave_dns) or 'disabled on this host'})")
-    )
-    if found is None and unresponsive:
-        if denial and not foreign:
-            return failed(denial)
-        if upstream and not foreign:
-            return failed(
-                f"the host's upstream DNS server {', '.join(upstream)} does not respond or has no such "
-                f"record; {UPSTREAM_FIX}"
-            )
-        why = next(
-            response.failure for response in responses if response.server == unresponsive[0] and response.failure
-        )
-        fix = (
-            DNS_ARGS_FIX
-            if foreign
-            else NO_ROUTE_FIX
-            if "Network is unreachable" in why
-            else ("to search the hosts' firewalls for the cause, run: `weave check`")
-        )
-        return failed(f"its nameserver {unresponsive[0]} does not respond ({why}){foreign}; {fix}")
-    if found is None and lost:
-        return failed(
-            f"its host {lost} is unreachable, and weave DNS omits the records of unreachable hosts; to find "
-            "the cause, run: `weave check`"
-        )
-    if found is None:
-        fix = DNS_ARGS_FIX if foreign else "use the fully qualified name, or add its domain to `search` in resolv.conf"
-        return failed(
-            f"its nameserver {', '.join(conf.servers)} has no record for "
-            f"{' or '.join(candidates(conf, name))}{foreign}; {fix}"
-        )
-    late = (
-        []
-        if slow is None
-        else [
-            _step(
-                WARNING,
-                f"the DNS server {slow.server} takes {slow.seconds:.1f} s to "
-                f"respond to {display_name}; check that server, or use another",
+        return [codes.DNS_NO_NAMESERVER.step(container=display_name)]
+    failed = [response for response in responses if response.failure not in ("", "NXDOMAIN")]
+    if (answer := next((response for response in responses if response.addresses), None)) is not None:
+        return [*_delays(display_name, responses, failed, answer), *_compared(display_name, name, answer, known)]
+    state: State = BROKEN if is_requested else WARNING
+    is_foreign = not set(conf.servers) & set(weave_dns)
+    expected = ", ".join(weave_dns) or "disabled on this host"
+    if failed and is_foreign:
+        return [
+            codes.DNS_FOREIGN_SERVER_DOWN.step(
+                state=state,
+                container=display_name,
+                name=name,
+                server=failed[0].server,
+                failure=failed[0].failure,
+                expected=expected,
             )
         ]
-    )
-    late += [
-        _step(
-            WARNING,
-            f"the first nameserver of {display_name}, {server}, does not respond, so every lookup takes "
-            f"seconds; remove it from the container's resolv.conf, or list {found.server} first",
+    if failed:
+        return [{**_weave_dns_failure(display_name, name, failed[0], upstream, denial), "State": state}]
+    if lost:
+        return [codes.DNS_HOST_UNREACHABLE.step(state=state, container=display_name, name=name, lost=lost)]
+    servers = ", ".join(conf.servers)
+    queried = " or ".join(candidates(conf, name))
+    if is_foreign:
+        return [
+            codes.DNS_FOREIGN_SERVER.step(
+                state=state, container=display_name, name=name, servers=servers, queried=queried, expected=expected
+            )
+        ]
+    return [codes.DNS_NO_RECORD.step(state=state, container=display_name, name=name, servers=servers, queried=queried)]
+
+
+def _weave_dns_failure(
+    display_name: str, name: str, response: DnsResponse, upstream: Collection[str], denial: FindingReport | None
+) -> StepReport:
+    """Return the reason why weave DNS gave no answer to a container."""
+    if denial is not None:
+        return codes.DNS_QUERY_DENIED.step(
+            container=display_name, name=name, cause=denial["Cause"], remedy=denial["Remedy"]
         )
-        for server in unresponsive[:1]
-    ]
-    return [*late, *_compared(display_name, name, found, known)]
+    if upstream:
+        return codes.DNS_UPSTREAM_FAILED.step(container=display_name, name=name, upstream=", ".join(upstream))
+    if response.is_unroutable:
+        return codes.DNS_SERVER_UNROUTABLE.step(
+            container=display_name, name=name, server=response.server, failure=response.failure
+        )
+    return codes.DNS_SERVER_DOWN.step(
+        container=display_name, name=name, server=response.server, failure=response.failure
+    )
+
+
+def _delays(
+    display_name: str, responses: Sequence[DnsResponse], failed: Sequence[DnsResponse], answer: DnsResponse
+) -> Iterator[StepReport]:
+    """Yield a warning for a slow nameserver, and for a dead nameserver that the resolver tries first."""
+    if (slow := next((response for response in responses if response.seconds >= SLOW_S), None)) is not None:
+        yield codes.DNS_SERVER_SLOW.step(server=slow.server, seconds=slow.seconds, container=display_name)
+    if failed:
+        dead = failed[0].server
+        yield codes.DNS_FIRST_SERVER_DOWN.step(container=display_name, dead=dead, server=answer.server)
 
 
 def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[FindingReport]:
@@ -206,23 +206,12 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
     dead = [response.server for response in responses if response.failure]
     if dead:
         what = "external names do not resolve" if len(dead) == len(responses) else "some lookups take seconds"
-        yield finding(
-            BROKEN if len(dead) == len(responses) else WARNING,
-            "names",
-            host,
-            f"the upstream DNS server {', '.join(dead)} of {host} does not respond, so {what}",
-            UPSTREAM_FIX,
-            seen="weave DNS has forwarded client queries upstream, and a test query got no response",
+        yield codes.DNS_UPSTREAM_DOWN.finding(
+            host, state=BROKEN if len(dead) == len(responses) else WARNING, dead=", ".join(dead), host=host, effect=what
         )
     for response in responses:
         if not response.failure and response.seconds >= SLOW_UPSTREAM_S:
-            yield finding(
-                WARNING,
-                "names",
-                host,
-                f"the upstream DNS server {response.server} of {host} takes {response.seconds:.1f} s to respond",
-                UPSTREAM_FIX,
-            )
+            yield codes.DNS_UPSTREAM_SLOW.finding(host, server=response.server, host=host, seconds=response.seconds)
 
 
 def _compared(display_name: str, name: str, found: DnsResponse, known: Collection[str]) -> list[StepReport]:
@@ -230,11 +219,14 @@ def _compared(display_name: str, name: str, found: DnsResponse, known: Collectio
     conflicting = sorted(set(found.addresses) - set(known))
     if conflicting and known:
         return [
-            _step(
-                BROKEN,
-                f"{display_name} resolves {name} to {', '.join(conflicting)} via {found.server}, but its "
-                f"address on the weave network is {', '.join(sorted(known))}; remove the conflicting record, or "
-                "use the fully qualified name",
+            codes.DNS_WRONG_ANSWER.step(
+                container=display_name,
+                name=name,
+                conflicting=", ".join(conflicting),
+                server=found.server,
+                known=", ".join(sorted(known)),
             )
         ]
-    return [_step("ok", f"{display_name} resolves {name} to {', '.join(found.addresses)} via {found.server}")]
+    return [
+        codes.DNS_OK.step(container=display_name, name=name, addresses=", ".join(found.addresses), server=found.server)
+    ]

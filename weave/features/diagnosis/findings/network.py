@@ -3,11 +3,11 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from weave.api.check import FindingReport, finding, plural
+from weave.api import codes
+from weave.api.check import FindingReport, plural
 from weave.api.flows import FlowReport
 from weave.api.report import Report
 from weave.api.text.hosts import EXPOSE
-from weave.api.trace import WARNING
 from weave.features.diagnosis.findings.mesh import known_peers
 
 
@@ -35,27 +35,12 @@ def unique_names(nicknames: Mapping[str, str]) -> dict[str, str]:
 
 def unresponsive_router(host: str, requester: str) -> FindingReport:
     """Return the finding for a router that is connected but does not respond to the router of `requester`."""
-    return finding(
-        WARNING,
-        "router",
-        host,
-        f"the router of {host} is connected but does not respond: it is hung, "
-        "suspended or overloaded, or has just lost its network",
-        "to find the cause, run this on that host",
-        "weave check",
-        other=requester,
-    )
+    return codes.ROUTER_UNRESPONSIVE.finding(host, other=requester, host=host)
 
 
 def outdated(host: str) -> FindingReport:
     """Return the finding for a host whose router is too old to support `weave check`."""
-    return finding(
-        WARNING,
-        "router",
-        host,
-        f"{host} was not checked, because its version of weave does not support `weave check`",
-        f"upgrade weave on {host}",
-    )
+    return codes.ROUTER_OUTDATED.finding(host, host=host)
 
 
 def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
@@ -67,12 +52,6 @@ def denials(flows: Sequence[FlowReport]) -> Iterator[FindingReport]:
     first = denied[0]
     pair = " -> ".join(end["Name"] or end["Address"] for end in (first["From"], first["To"]))
     reason = f" by {first['Policy']}" if first["Policy"] else ""
-    yield finding(
-        "note",
-        "policy",
-        "",
-        f"network policy has denied connections between {plural(len(pairs), 'pair')} "
-        f"of endpoints, such as {pair} {first['Protocol']}/{first['Port']}{reason}",
-        "this includes the probes of weave check. To list the connections, run",
-        "weave flows --denied",
+    yield codes.CONNECTIONS_DENIED.finding(
+        pairs=plural(len(pairs), "pair"), pair=pair, protocol=first["Protocol"], port=first["Port"], reason=reason
     )

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.api.check import FindingReport, finding, plural
+from weave.api import codes
+from weave.api.check import FindingReport, plural
 from weave.api.report import MODE_VXLAN, LinkReport, Report
-from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import HostFacts, ProcessFacts
 from weave.features.diagnosis.findings.host import process_problems
 from weave.system.router_command import LAUNCH
@@ -48,24 +48,8 @@ def router_finding(
     """
     if found is None or not found.state:
         if not reason:
-            return finding(
-                BROKEN,
-                "router",
-                host,
-                f"the router is not running: nothing listens at {socket}",
-                "select another socket with `weave --socket`, or start the router",
-                start,
-            )
-        cause, _, remedy = reason.partition("; ")
-        return finding(
-            BROKEN,
-            "router",
-            host,
-            f"the router is not running. It exited with: {cause}",
-            remedy or "fix that error, then start the router",
-            "" if remedy else start,
-            seen=f"the end of {log}",
-        )
+            return codes.ROUTER_NOT_RUNNING.finding(host, socket=socket, command=start)
+        return codes.ROUTER_EXITED.finding(host, reason=reason, command=start, log=log)
     if found.state in ("T", "t"):
         return {**next(process_problems(HostFacts(router=found))), "Host": host}
     seen = (
@@ -74,42 +58,16 @@ def router_finding(
         else ""
     )
     if use.is_busy:
-        return finding(
-            WARNING,
-            "router",
-            host,
-            f"the router process {found.pid} is busy and has not responded yet",
-            "try again later, or add CPU capacity to this host",
-            seen=seen,
-        )
-    return finding(
-        BROKEN,
-        "router",
-        host,
-        f"the router process {found.pid} does not respond, although it is idle (state {found.state})",
-        "check its log, then restart the router",
-        f"kill {found.pid}; {start}",
-        seen=seen,
-    )
+        return codes.ROUTER_BUSY.finding(host, pid=found.pid, evidence=seen)
+    return codes.ROUTER_HUNG.finding(host, pid=found.pid, process_state=found.state, start=start, evidence=seen)
 
 
 def kernel_finding(host: str, facts: HostFacts) -> FindingReport:
     """Return a warning that the router is down, with the number of containers whose traffic is still forwarded."""
     containers = sum(name.startswith("vethwe") for name in facts.network.ports)
     if not facts.network.ports:
-        return finding(
-            WARNING,
-            "bridge",
-            host,
-            "this host has no weave bridge with containers; the router creates the bridge when it starts",
-        )
-    return finding(
-        WARNING,
-        "bridge",
-        host,
-        f"this host still forwards traffic for {plural(containers, 'container')}, "
-        "but applies no changes from the mesh while the router is down",
-    )
+        return codes.BRIDGE_MISSING.finding(host)
+    return codes.FORWARDING_WITHOUT_ROUTER.finding(host, containers=plural(containers, "container"))
 
 
 def report_without_router(host: str, bridge: str, addresses: Sequence[str], hosts: Sequence[IPAddress]) -> Report:

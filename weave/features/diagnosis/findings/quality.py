@@ -2,11 +2,10 @@
 
 from collections.abc import Iterator, Mapping
 
-from weave.api.check import FindingReport, problem
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.facts import BurstResult
-from weave.features.diagnosis.findings.mesh import LOSS_FIX
-from weave.features.diagnosis.findings.verdict import LINK
 
 MIN_LOST = 2
 WARNING_LOSS = 0.03
@@ -29,56 +28,28 @@ def quality_findings(found: BurstResult, pair: str) -> Iterator[FindingReport]:
     share = lost / found.small
     small = f"{found.small_replies} of {found.small} small packets"
     if found.is_flapping:
-        yield problem(
-            BROKEN,
-            LINK,
-            f"the path between {pair} is flapping or failing over: {round(100 * share)}% of "
-            "the packets are lost, in long runs",
-            "check again; if the loss repeats, watch `ip monitor link`",
-            seen=f"{small} were answered",
-        )
+        yield codes.PATH_FLAPPING.finding(pair=pair, percent=round(100 * share), answered=small)
         return
     if lost >= MIN_LOST and share >= WARNING_LOSS:
-        yield problem(
-            BROKEN if share >= BROKEN_LOSS else WARNING,
-            LINK,
-            f"{round(100 * share)}% of the packets between {pair} are lost",
-            LOSS_FIX,
-            seen=f"{small} were answered",
+        yield codes.PACKET_LOSS.finding(
+            state=BROKEN if share >= BROKEN_LOSS else WARNING, percent=round(100 * share), pair=pair, answered=small
         )
     elif found.large and not found.large_replies and not found.burst_replies:
-        yield problem(
-            BROKEN,
-            LINK,
-            f"large packets between {pair} are lost, but small packets pass",
-            LARGE_FIX,
-            seen=f"{small} and none of {found.large + found.burst} large packets were answered",
-        )
+        yield codes.LARGE_PINGS_LOST.finding(pair=pair, answered=small, large=found.large + found.burst)
     elif found.burst and found.burst - found.burst_replies >= WARNING_BURST_LOSS * found.burst:
-        yield problem(
-            WARNING,
-            LINK,
-            f"packets between {pair} are lost in bursts of traffic",
-            "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`, `nft list ruleset`)",
-            seen=f"{found.burst_replies} of {found.burst} packets in a burst and {found.small_replies} of "
-            f"{found.small} paced packets were answered",
+        yield codes.BURST_LOSS.finding(
+            pair=pair,
+            burst_replies=found.burst_replies,
+            burst=found.burst,
+            small_replies=found.small_replies,
+            small=found.small,
         )
     elif 0 < found.bits_per_s < SLOW_BITS_PER_S:
-        yield problem(
-            WARNING,
-            LINK,
-            f"the path between {pair} carries only {found.bits_per_s / 1e6:.1f} Mbit/s",
-            "check for a rate limit on a switch, at the cloud provider or on a host (`tc qdisc`)",
-            seen=f"the rate at which {found.burst_replies} replies to a burst arrived",
+        yield codes.LOW_BANDWIDTH.finding(
+            pair=pair, mbit_per_s=found.bits_per_s / 1000000.0, burst_replies=found.burst_replies
         )
     if found.rtt_s >= SLOW_S:
-        yield problem(
-            WARNING,
-            LINK,
-            f"the round-trip time between {pair} is high: {milliseconds(found.rtt_s)}",
-            "check for a congested network or an overloaded host",
-            seen=f"none of {found.small_replies} round trips was faster",
-        )
+        yield codes.HIGH_LATENCY.finding(pair=pair, rtt=milliseconds(found.rtt_s), small_replies=found.small_replies)
 
 
 def link_findings(host: str, measured: Mapping[str, BurstResult]) -> Iterator[FindingReport]:

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterator, Mapping
 from itertools import combinations
 
-from weave.api.check import FindingReport, finding
-from weave.api.trace import BROKEN, WARNING
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.features.diagnosis.facts import ArpReplies, LossCauses, SharedSettings
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
@@ -14,32 +14,11 @@ FILTER, MTU, QUEUE = "filter", "mtu", "queue"
 def loss_cause_findings(host: str, found: LossCauses) -> Iterator[FindingReport]:
     """Yield findings for the tc filters, qdiscs and IPsec policies that may drop or delay packets."""
     for device, direction in found.filters:
-        yield finding(
-            WARNING,
-            FILTER,
-            host,
-            f"a tc filter on {device} ({direction}) may drop packets",
-            "if the filter is left over from another network plugin, remove it",
-            f"tc qdisc del dev {device} clsact",
-        )
+        yield codes.TC_FILTER.finding(host, device=device, direction=direction)
     for device, kind in found.shapers:
-        yield finding(
-            WARNING,
-            QUEUE,
-            host,
-            f"the {kind} qdisc on {device} may delay, drop or rate-limit packets",
-            "if the qdisc is not intended, remove it",
-            f"tc qdisc del dev {device} root",
-        )
+        yield codes.QDISC.finding(host, kind=kind, device=device)
     for selector, direction, action in found.policies:
-        yield finding(
-            WARNING,
-            FILTER,
-            host,
-            f"an IPsec policy may drop packets ({selector}, {direction}, {action})",
-            "if the policy is stale, remove it",
-            f"ip xfrm policy delete {selector} dir {direction}",
-        )
+        yield codes.IPSEC_POLICY.finding(host, selector=selector, direction=direction, action=action)
 
 
 def neighbour_findings(
@@ -63,27 +42,15 @@ def neighbour_findings(
     for name, found in arp_replies.items():
         unknown = set(found.macs) - known.get(name, frozenset())
         if len(found.macs) > 1 and unknown:
-            owner, other = ("this host", "") if name == host else (name, name)
-            yield finding(
-                BROKEN,
-                "underlay",
-                host,
-                f"address conflict: {len(found.macs)} machines answer ARP for "
-                f"{found.address}, the address of {owner}: {', '.join(found.macs)}",
-                "change the address of the other machine, or disable proxy_arp on that machine",
-                other=other,
+            owner = "this host" if name == host else name
+            other = "" if name == host else name
+            yield codes.UNDERLAY_ADDRESS_CONFLICT.finding(
+                host, other=other, count=len(found.macs), address=found.address, owner=owner, macs=", ".join(found.macs)
             )
 
 
 def _same_mac(one: str, other: str, mac: str) -> FindingReport:
-    return finding(
-        BROKEN,
-        "underlay",
-        other,
-        f"{one} and {other} have the same MAC {mac} on the underlay, so packets reach the wrong host",
-        f"change the MAC of {other} in the VM's settings, or with `ip link set DEVICE address ...`",
-        other=one,
-    )
+    return codes.UNDERLAY_MAC_DUPLICATE.finding(other, other=one, first_host=one, second_host=other, mac=mac)
 
 
 def mismatch_findings(
@@ -97,22 +64,15 @@ def mismatch_findings(
         if remote is None:
             continue
         if remote.vxlan_port != local.vxlan_port:
-            yield finding(
-                BROKEN,
-                "underlay",
-                name,
-                f"{name} uses UDP {remote.vxlan_port} for VXLAN, but {host} uses "
-                f"UDP {local.vxlan_port}, so their traffic uses the slower sleeve tunnel or is lost",
-                f"start both routers with the same --vxlan-port, such as {local.vxlan_port}",
-                other=host,
+            yield codes.VXLAN_PORT_MISMATCH.finding(
+                name, other=host, peer=name, remote_port=remote.vxlan_port, host=host, local_port=local.vxlan_port
             )
         if remote.dns_domain and local.dns_domain and remote.dns_domain != local.dns_domain:
-            yield finding(
-                BROKEN,
-                "names",
+            yield codes.DNS_DOMAIN_MISMATCH.finding(
                 name,
-                f"{name} uses the DNS domain {remote.dns_domain.rstrip('.')}, but "
-                f"{host} uses {local.dns_domain.rstrip('.')}, so they cannot resolve each other's containers",
-                "start both routers with the same --dns-domain",
                 other=host,
+                peer=name,
+                remote_domain=remote.dns_domain.rstrip("."),
+                host=host,
+                local_domain=local.dns_domain.rstrip("."),
             )

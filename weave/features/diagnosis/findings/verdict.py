@@ -5,10 +5,11 @@ No I/O.
 
 from collections.abc import Iterable, Sequence
 
+from weave.api import codes
 from weave.api.check import LABELS, PACKETS, FindingReport
 from weave.api.trace import BROKEN
 from weave.features.diagnosis.findings.underlay import FILTER, MTU, QUEUE
-from weave.features.diagnosis.firewall.required_flows import LIMIT, UNCERTAIN
+from weave.features.diagnosis.firewall.required_flows import LIMIT
 
 MAX_HOSTS = 3
 """The maximum number of hosts that one finding lists."""
@@ -30,7 +31,7 @@ def merge_findings(findings: Iterable[FindingReport]) -> list[FindingReport]:
     hosts: dict[tuple[str, ...], dict[str, None]] = {}
     first: dict[tuple[str, ...], FindingReport] = {}
     for item in _links_once([item for item in found if not _is_explained(item, found)]):
-        key = (item["State"], item["Subject"], item["Text"], item["Other"])
+        key = (item["Code"], item["State"], item["Subject"], item["Text"], item["Other"])
         first.setdefault(key, item)
         hosts.setdefault(key, {})[item["Host"]] = None
     merged = [item if len(hosts[key]) == 1 else _merge_hosts(item, list(hosts[key])) for key, item in first.items()]
@@ -76,7 +77,7 @@ def _explained_by(cause: FindingReport) -> tuple[bool, ...]:
     """
     if cause["Subject"] == "sleeve" and cause["State"] == BROKEN:
         return True, False
-    if cause["Subject"] == "firewall" and cause["Cause"].startswith(UNCERTAIN):
+    if codes.FIREWALL_MAY_DROP.matches(cause):
         return (True,)
     return _EXPLAINS.get(cause["Subject"], ())
 

@@ -4,16 +4,15 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, address_at
-from weave.api.check import FindingReport, problem
-from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, VXLAN_FAILED, LinkReport
+from weave.api import codes
+from weave.api.check import FindingReport, FindingState
+from weave.api.legacy_text import link_codes
+from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCode, LinkReport
 from weave.api.trace import BROKEN, WARNING
 from weave.features.diagnosis.firewall import explanation
-from weave.features.diagnosis.firewall.evaluator import DroppedAt, HookPoint, TracedPacket, find_drops
+from weave.features.diagnosis.firewall.evaluator import NAT_VERBS, DroppedAt, HookPoint, TracedPacket, find_drops
 from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 
-UNCERTAIN = "perhaps: "
-"""The prefix of a cause whose rule cannot be fully evaluated. Routers of all versions match on this text."""
-BY_SOURCE = ", because of the client's source address"
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""
 IP = {4: ("ip", "inet"), 6: ("ip6", "inet")}
@@ -40,6 +39,8 @@ class RequiredFlow:
     """The container whose firewall the packet passes; empty for the host's firewall."""
     is_from_client: bool = False
     """The source is an external client, which the firewall may exclude on purpose."""
+    is_routed: bool = False
+    """The host routes the packet between the bridge and its uplink."""
 
 
 def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[FindingReport]:
@@ -56,33 +57,32 @@ def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Findi
 def _finding(rules: ListedRuleset, drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> FindingReport:
     what = f"a share of {flow.what}" if is_partial else flow.what
     cause = (f"in {flow.container}, " if flow.container else "") + explanation.cause(drop, what)
-    fix = "allow this traffic", explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
+    command = explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
     if is_partial:
-        return problem(WARNING, LIMIT, cause, *fix, other=flow.other)
-    if drop.verb not in ("drop", "reject"):
-        fix = "remove the rule, or exclude this traffic from it", ""
-    elif (
-        flow.is_from_client
-        and drop.is_certain
-        and not any(
-            item and item.is_certain
-            for item in find_drops(
-                rules, replace(flow.packet, source=address_at(flow.packet.source.version, 0)), flow.path
-            )
-        )
-    ):
-        cause += BY_SOURCE
-        fix = (
-            f"if {flow.packet.source} should have access, change the rules. To list them, run",
-            f"{drop.chain.command}-save" if drop.chain.command else "nft list ruleset",
-        )
-    return problem(
-        BROKEN if drop.is_certain and flow.is_critical else WARNING,
-        "firewall",
-        f"{'' if drop.is_certain else UNCERTAIN}{cause}{flow.note}",
-        *fix,
-        other=flow.other,
-    )
+        return codes.FIREWALL_LIMIT.finding(other=flow.other, cause=cause, command=command)
+    cause += flow.note
+    if not drop.is_certain:
+        return codes.FIREWALL_MAY_DROP.finding(other=flow.other, cause=cause, command=command)
+    state: FindingState = BROKEN if flow.is_critical else WARNING
+    if drop.verb == "notrack":
+        return codes.FIREWALL_NOTRACK.finding(state=state, cause=cause)
+    if drop.verb in NAT_VERBS:
+        return codes.FIREWALL_FOREIGN_NAT.finding(state=state, cause=cause)
+    if flow.is_from_client and _depends_on_source(rules, flow):
+        source = flow.packet.source
+        listing = f"{drop.chain.command}-save" if drop.chain.command else "nft list ruleset"
+        if flow.is_routed:
+            return codes.FIREWALL_DROPS_ROUTED_SOURCE.finding(state=state, cause=cause, source=source, command=listing)
+        return codes.FIREWALL_DROPS_SOURCE.finding(state=state, cause=cause, source=source, command=listing)
+    if flow.is_routed:
+        return codes.FIREWALL_DROPS_ROUTED.finding(state=state, cause=cause, command=command)
+    return codes.FIREWALL_DROPS.finding(state=state, other=flow.other, cause=cause, command=command)
+
+
+def _depends_on_source(rules: ListedRuleset, flow: RequiredFlow) -> bool:
+    """Return whether the firewall may accept the same packet from another source address."""
+    from_any_source = replace(flow.packet, source=address_at(flow.packet.source.version, 0))
+    return not any(drop and drop.is_certain for drop in find_drops(rules, from_any_source, flow.path))
 
 
 def received(version: int, device: str) -> tuple[HookPoint, ...]:
@@ -112,7 +112,7 @@ def tunnel_flows(link: LinkReport, host: IPAddress, device: str, port: int, vxla
     """Yield the UDP flows of a link, in both directions. A link that fell back from VXLAN to sleeve needs both."""
     is_sleeve, peer = link["Mode"] == MODE_SLEEVE, link["NickName"]
     tunnels = [(MODE_SLEEVE, port)] if is_sleeve else []
-    if link["Mode"] in PLAIN or (is_sleeve and VXLAN_FAILED in link["Reason"]):
+    if link["Mode"] in PLAIN or (is_sleeve and LinkCode.VXLAN_FAILED in link_codes(link)):
         tunnels.append((MODE_VXLAN, vxlan_port))
     for name, number in tunnels:
         is_critical = not is_sleeve or name == MODE_SLEEVE

@@ -143,7 +143,7 @@ def route_to(
     try:
         found = read_route(netlink.query(messages.get_route(destination, source, iif, port), "look up a route"))
     except NetlinkFailure as exc:
-        return RouteLookup(error=os.strerror(exc.code) if exc.code else str(exc))
+        return RouteLookup(error=os.strerror(exc.code) if exc.code else str(exc), errno=exc.code or 0)
     if found is None:
         return RouteLookup(error="the kernel returned no route")
     return RouteLookup(device_name(netlink, found.device), found.gateway, found.table, source=found.source)

@@ -51,7 +51,9 @@ def query(server: str, names: Sequence[str], version: int) -> DnsResponse:
             sock.connect((server, 53))
             return search(server, sock, names, version)
     except OSError as exc:
-        return DnsResponse(server, names[0], failure=exc.strerror or str(exc))
+        return DnsResponse(
+            server, names[0], failure=exc.strerror or str(exc), is_unroutable=exc.errno == errno.ENETUNREACH
+        )
 
 
 def search(server: str, sock: socket.socket, names: Sequence[str], version: int) -> DnsResponse:
@@ -95,6 +97,6 @@ def probe_upstream(server: str, name: str) -> DnsResponse | None:
     Return None if the host has no route to the server, which is normal in an isolated network.
     """
     response = query(server, [name], 4)
-    if response.failure == os.strerror(errno.ENETUNREACH):
+    if response.is_unroutable:
         return None
     return replace(response, failure="") if response.failure in _RCODES.values() else response

@@ -31,7 +31,7 @@ class ProbeOutcome:
     """The result of sending one probe."""
 
     answer: str = ""
-    """`answered`, `refused` (by the destination's kernel) or an error message; empty if no reply arrived."""
+    """`answered`, `refused` (by the destination's kernel), `no route` or an error message; empty without a reply."""
     rtt_s: float = 0.0
     mss: int = 0
     """The maximum segment size of an established TCP connection."""
@@ -66,7 +66,9 @@ class Probe:
             code = await (self._ping(padding) if self.socket.type == socket.SOCK_RAW else self._connect())
         except OSError as exc:
             code = exc.errno or errno.EIO
-        outcome = {0: "answered", errno.ECONNREFUSED: "refused"}.get(code) or os.strerror(code)
+        outcome = {0: "answered", errno.ECONNREFUSED: "refused", errno.ENETUNREACH: "no route"}.get(
+            code
+        ) or os.strerror(code)
         is_open = code == 0 and self.socket.type == socket.SOCK_STREAM
         return ProbeOutcome(
             outcome,

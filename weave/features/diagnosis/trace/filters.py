@@ -5,10 +5,12 @@ host:       the bridge hooks between the two ports; also the IP hooks if bridge-
 underlay:   the tunnel's UDP packets to and from the remote host
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from weave.api.trace import WARNING, StepReport, step
+from weave.api import codes
+from weave.api.check import as_step
+from weave.api.trace import StepReport
 from weave.features.diagnosis.facts import HostNetwork, RouteLookup
 from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, port_findings
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket
@@ -22,28 +24,27 @@ from weave.features.diagnosis.firewall.required_flows import (
     tunnel_flows,
 )
 from weave.features.diagnosis.trace.endpoints import underlay_of
-from weave.features.diagnosis.trace.path import TracePath, as_step
+from weave.features.diagnosis.trace.path import TracePath
 from weave.nft.hooks import EGRESS, VIP_DNAT, priority_of
-
-FORWARDED = "that this host forwards"
 
 
 def filter_steps(path: TracePath) -> Iterator[StepReport]:
     """Yield a step for each rule or port setting that drops the packet, or one `ok` step if there is none."""
     kernel = path.kernel
     if kernel.host is None or (kernel.netns is None and not path.src.is_host):
-        yield step("firewall", WARNING, "the firewall rules could not be read, so they were not checked")
+        yield codes.FIREWALL_NOT_CHECKED.step()
         return
     found = [*_ports(path, kernel.host)]
     if kernel.netns is not None and not path.src.is_host:
-        found += [
-            as_step({**item, "Command": path.inside(item["Command"])})
-            for item in drops(kernel.netns.rules, _endpoint_flows(path))
-        ]
+        found += map(path.inside, drops(kernel.netns.rules, _endpoint_flows(path)))
     uplink = (kernel.host.egress_route or RouteLookup()).device
-    flows = _bridged(path, kernel.host) if path.dst.record else _external(path, uplink) if uplink else ()
+    flows: Iterable[RequiredFlow] = ()
+    if path.dst.record:
+        flows = _bridged(path, kernel.host)
+    elif uplink:
+        flows = _external(path, uplink)
     found += map(as_step, drops(kernel.host.rules, [*flows, *_underlay(path, kernel.host)]))
-    yield from found or [step("firewall", "ok", f"no rule in {path.src.display_name} or on this host drops the packet")]
+    yield from found or [codes.FIREWALL_OK.step(source=path.src.display_name)]
 
 
 def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
@@ -74,7 +75,9 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     yield from _endpoint_flows(path) if path.src.is_host else ()
     for packet, iif, oif in ((path.packet, iif_port, oif_port), (path.packet.reply, oif_port, iif_port)):
         what = f"{packet.display_name} between containers"
-        hook = "output" if iif == path.bridge else "input" if oif == path.bridge else "forward"
+        hook = "input" if oif == path.bridge else "forward"
+        if iif == path.bridge:
+            hook = "output"
         yield RequiredFlow(
             packet,
             (
@@ -122,7 +125,8 @@ def _external(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
             yield RequiredFlow(
                 packet,
                 forwarded(version, iif, oif),
-                f"{packet.display_name} {FORWARDED}",
+                f"{packet.display_name} that this host forwards",
+                is_routed=True,
                 iif=iif,
                 oif=oif,
                 is_from_client=flow.is_return_path and not packet.is_reply,

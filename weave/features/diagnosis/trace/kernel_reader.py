@@ -9,9 +9,10 @@ from typing import TypeVar
 import trio
 
 from weave.addresses import IPAddress
+from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.report import MODE_SLEEVE, Report
-from weave.api.trace import REPAIRED, StepReport, step
+from weave.api.trace import StepReport
 from weave.config.settings import Settings
 from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, WeaveError
@@ -160,7 +161,7 @@ class KernelReader:
         """Return a trace step for each recent repair of datapath drift on this host."""
         now = trio.current_time()
         return [
-            step(REPAIRED, "ok", f"{item.subject}: until {now - item.repaired_at:.0f} s ago, {item.text}")
+            codes.REPAIRED.step(component=item.subject, seconds=now - item.repaired_at, text=item.text)
             for item in self._datapath.repairs.recent(now)
         ]
 

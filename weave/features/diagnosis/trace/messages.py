@@ -4,7 +4,8 @@
               "b": whether this is the return path; "r": whether to repair first; "w": the user's names for both ends;
               "d": whether to resolve the destination's name; "h": whether all probes have passed;
               "k": `Flow.container` or nil; "e": `Flow.frontend` as [IP, port] or nil
-    response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen]
+    response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
+              "k": the code of each step, finding or probe verdict. Older routers send no codes.
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
 are limited in length.
@@ -15,7 +16,8 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from weave.addresses import IPAddress, ip_address
-from weave.api.check import LABELS, FindingReport, HopReport, PacketsReport, finding, read_finding
+from weave.api.check import LABELS, FindingReport, HopReport, PacketsReport, finding
+from weave.api.legacy_text import code_of, complete_step, read_finding
 from weave.api.trace import SYMBOLS, StepReport
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.facts import SharedSettings
@@ -25,6 +27,7 @@ from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, 
 T = TypeVar("T", bound=str)
 MAX_STEPS = 16
 MAX_NAME = 32
+MAX_CODE = 48
 MAX_TEXT = 512
 MAX_FLOWS = 4
 MAX_FINDINGS = 64
@@ -86,7 +89,11 @@ def decode_request(body: Mapping[str, object]) -> TraceRequest:
 def encode_steps(steps: Sequence[StepReport]) -> Mapping[str, Plain]:
     """Encode the steps of a trace response. Strings and lists above the limits are truncated."""
     shown = steps[:MAX_STEPS]
-    return {"s": [_plain_step(step) for step in shown], "d": [_plain_fields(step) for step in shown]}
+    return {
+        "s": [_plain_step(step) for step in shown],
+        "d": [_plain_fields(step) for step in shown],
+        "k": [step["Code"] for step in shown],
+    }
 
 
 def _plain_step(step: StepReport) -> Plain:
@@ -103,7 +110,13 @@ def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
     """Decode the steps of a peer's response; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("s"), "steps", most=MAX_STEPS)
     fields = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
-    return [_step(row, expression) for row, expression in zip(rows, fields, strict=True)]
+    return [_step(*columns) for columns in zip(rows, fields, _codes(body, len(rows)), strict=True)]
+
+
+def _codes(body: Mapping[str, object], count: int) -> list[str]:
+    """Decode the codes of `count` results. The codes are empty if an older router sent the message."""
+    listed = expect_list(body.get("k", [""] * count), "codes", size=count)
+    return [expect_str(code, "a code", most=MAX_CODE) for code in listed]
 
 
 def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
@@ -121,6 +134,7 @@ def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
             for row in packets
         ],
         "x": [_plain_fields(row["Verdict"]) for row in packets],
+        "k": [row["Verdict"]["Code"] for row in packets],
     }
 
 
@@ -128,7 +142,7 @@ def decode_packets(body: Mapping[str, object]) -> list[PacketsReport]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("v"), "packets", most=MAX_FLOWS)
     fields = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
-    return [_counted(row, expression) for row, expression in zip(rows, fields, strict=True)]
+    return [_counted(*columns) for columns in zip(rows, fields, _codes(body, len(rows)), strict=True)]
 
 
 def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> Mapping[str, Plain]:
@@ -148,6 +162,7 @@ def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> M
             break
     return {
         "g": [list(row) for row in rows],
+        "k": [item["Code"] for item in known[: len(rows)]],
         "c": [
             [number, item["Container"]["ID"], item["Container"]["Name"]]
             for number, item in enumerate(known[: len(rows)])
@@ -160,7 +175,8 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport
     """Decode the findings of another host; raise `WireError` if they are invalid."""
     if "g" not in body:
         return [_found_as_text(row, host) for row in expect_list(body.get("f"), "findings", most=MAX_FINDINGS)]
-    found = [_found(row, host) for row in expect_list(body["g"], "findings", most=MAX_FINDINGS)]
+    rows = expect_list(body["g"], "findings", most=MAX_FINDINGS)
+    found = [_found(row, host, code) for row, code in zip(rows, _codes(body, len(rows)), strict=True)]
     for row in expect_list(body.get("c", []), "containers", most=len(found)):
         number, container_id, name = expect_list(row, "a container", size=3)
         found[expect_int(number, "the index of a finding", high=len(found) - 1)]["Container"] = {
@@ -170,18 +186,20 @@ def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport
     return found
 
 
-def _found(value: object, host: str) -> FindingReport:
-    raw, subject, *texts = expect_list(value, "a finding", size=7)
+def _found(value: object, host: str, code: str) -> FindingReport:
+    raw, raw_subject, *texts = expect_list(value, "a finding", size=7)
     cause, remedy, command, seen, other = (expect_str(text, "the text of a finding", most=MAX_TEXT) for text in texts)
+    subject = expect_str(raw_subject, "a subject", most=MAX_NAME)
     return finding(
         _one_of(LABELS, raw, "finding severity"),
-        expect_str(subject, "a subject", most=MAX_NAME),
+        subject,
         host,
         cause,
         remedy,
         command,
         seen=seen,
         other=other,
+        code=code or code_of(subject, cause),
     )
 
 
@@ -201,7 +219,7 @@ def _one_of(choices: Collection[T], raw: object, what: str) -> T:
     return found
 
 
-def _counted(value: object, fields: object) -> PacketsReport:
+def _counted(value: object, fields: object, code: str) -> PacketsReport:
     flow, sent, answered, rtt_us, hops, verdict = expect_list(value, "packets of one flow", size=6)
     return {
         "Flow": expect_str(flow, "a flow", most=MAX_NAME),
@@ -209,7 +227,7 @@ def _counted(value: object, fields: object) -> PacketsReport:
         "Answered": expect_int(answered, "a number of answers"),
         "RTTms": None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
         "Hops": [decode_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)],
-        "Verdict": _step(verdict, fields),
+        "Verdict": _step(verdict, fields, code),
     }
 
 
@@ -258,10 +276,11 @@ def decode_address(value: object) -> IPAddress:
     return ip_address(packed)
 
 
-def _step(value: object, fields: object) -> StepReport:
+def _step(value: object, fields: object, code: str) -> StepReport:
     name, raw, text = expect_list(value, "a step", size=3)
     state = _one_of(SYMBOLS, raw, "trace step state")
     found: StepReport = {
+        "Code": code,
         "Step": expect_str(name, "the name of a step", most=MAX_NAME),
         "State": state,
         "Text": expect_str(text, "the text of a step", most=MAX_TEXT),
@@ -272,4 +291,4 @@ def _step(value: object, fields: object) -> StepReport:
             for expression in expect_list(fields, "the parts of a step", size=4)
         )
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": False}
-    return found
+    return found if code else complete_step(found)

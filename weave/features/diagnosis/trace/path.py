@@ -4,10 +4,10 @@ from dataclasses import dataclass, field, replace
 from shlex import quote
 
 from weave.addresses import IPAddress, ip_interface
-from weave.api.check import FindingReport
+from weave.api.check import FindingReport, as_step
 from weave.api.report import LinkReport, Report
 from weave.api.services import find_port
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api.trace import StepReport
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, LossCauses, NamespaceState, ProcessFacts
@@ -166,9 +166,14 @@ class TracePath:
         """Return whether the interface is down, which also removes its routes and blocks its bridge port."""
         return self.kernel.inside is not None and not self.kernel.inside.is_up
 
-    def inside(self, command: str) -> str:
-        """Prefix a host command so that it runs in the sender's network namespace."""
-        return f"nsenter --net={quote(self.kernel.namespace)} {command}" if self.kernel.namespace else command
+    @property
+    def nsenter(self) -> str:
+        """Return the prefix that runs a host command in the sender's network namespace; empty for the host."""
+        return f"nsenter --net={quote(self.kernel.namespace)} " if self.kernel.namespace else ""
+
+    def inside(self, problem: FindingReport) -> StepReport:
+        """Convert a finding about the sender's network namespace to a step whose command runs on the host."""
+        return as_step({**problem, "Command": problem["Command"] and self.nsenter + problem["Command"]})
 
     @property
     def packet(self) -> TracedPacket:
@@ -186,17 +191,3 @@ class TracePath:
     def bridge_addresses(self) -> list[IPAddress]:
         """Return the overlay addresses of this host."""
         return [ip_interface(text).ip for text in self.report["Bridge"]["Addresses"]]
-
-
-def as_step(item: FindingReport) -> StepReport:
-    """Convert a finding about this host to a trace step."""
-    assert item["State"] in (BROKEN, WARNING), "repairs and notes are not steps"
-    return step(
-        item["Subject"],
-        BROKEN if item["State"] == BROKEN else WARNING,
-        item["Cause"],
-        item["Remedy"],
-        item["Command"],
-        seen=item["Seen"],
-        safe=item["Safe"],
-    )

@@ -8,12 +8,12 @@ from pathlib import Path
 import trio
 
 from weave.addresses import IPAddress, ip_interface
+from weave.api import codes
+from weave.api.check import FindingReport, as_step
 from weave.api.client import Client
 from weave.api.report import Report
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api.trace import StepReport
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.diagnosis.conclusion import DENIED
-from weave.features.diagnosis.findings.host import NPC_FIX, NPC_STOPPED
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import Flow
 from weave.net.containers.admission import has_policy_table
@@ -36,24 +36,23 @@ class PolicyController:
         addresses = (dst.address, src.address) if flow.is_return_path else (src.address, dst.address)
         verdict = await self._verdict(*addresses, flow.protocol, flow.port)
         if verdict is None:
-            return [step("policy", BROKEN, NPC_STOPPED, NPC_FIX)]
+            return [codes.NPC_STOPPED.step()]
         found = [_step(verdict, flow, addresses)]
         if not flow.is_return_path:
-            found += [step("selector", WARNING, text) for text in await self.unmatched(*addresses)]
-            found += [step("names", WARNING, text) for text in [await self.dns_denial(report, src)] if text]
+            found += map(as_step, await self.unmatched(*addresses))
+            if (denial := await self.dns_denial(report, src)) is not None:
+                found.append(as_step(denial))
         return found
 
-    async def dns_denial(self, report: Report, src: TraceEndpoint) -> str:
-        """Return the cause and the fix if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
+    async def dns_denial(self, report: Report, src: TraceEndpoint) -> FindingReport | None:
+        """Return a finding if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
         servers = [] if report["DNS"] is None else [ip_interface(text).ip for text in report["Bridge"]["Addresses"]]
         addresses = sorted(src.record["Addresses"] if src.record else (), key=lambda text: ":" in text)
         pairs = [(own.ip, ip) for own in map(ip_interface, addresses) for ip in servers if ip in own.network]
         if not pairs or not (policies := _denial(await self._verdict(*pairs[0], "udp", 53) or {}, "egress")):
-            return ""
-        return (
-            f"network policy blocks DNS queries from {pairs[0][0]} to {pairs[0][1]} (udp/53): {policies}; allow "
-            "udp/53 in an egress rule"
-        )
+            return None
+        client, server = pairs[0]
+        return codes.POLICY_BLOCKS_DNS.finding(client=client, server=server, policies=policies)
 
     async def is_stopped(self) -> bool:
         """Return whether weave-npc's rules are loaded although weave-npc is not running."""
@@ -61,7 +60,7 @@ class PolicyController:
             return False
         return await self._value("status") is None
 
-    async def unmatched(self, *pod_ips: IPAddress) -> list[str]:
+    async def unmatched(self, *pod_ips: IPAddress) -> list[FindingReport]:
         """Return a warning for each policy selector that matches no container or node.
 
         `pod_ips` lists pod IPs. Only cluster-wide policies and policies in those pods' namespaces are checked.
@@ -69,13 +68,13 @@ class PolicyController:
         value = await self._value("unmatched", near=",".join(map(str, pod_ips)))
         found = value.get("unmatched") if value is not None else None
         rows = [row for row in found if isinstance(row, dict)] if isinstance(found, list) else []
-        messages = [
-            f"{row.get('selector')} in policy {row.get('policy')} matches no container or node; if that is not "
-            "intended, correct its labels"
+        warnings = [
+            codes.SELECTOR_UNMATCHED.finding(selector=row.get("selector"), policy=row.get("policy"))
             for row in rows[:MAX_UNMATCHED]
         ]
-        more = len(rows) - len(messages)
-        return [*messages, f"{more} more selectors match no container or node"] if more > 0 else messages
+        if (more := len(rows) - len(warnings)) > 0:
+            warnings.append(codes.MORE_SELECTORS_UNMATCHED.finding(more=more))
+        return warnings
 
     async def selecting(self, address: str) -> list[object] | None:
         """Return the policies that select the pod with this IP; None if weave-npc does not run on this host."""
@@ -114,15 +113,9 @@ def _step(verdict: Mapping[str, object], flow: Flow, addresses: tuple[IPAddress,
     direction = "ingress" if flow.is_return_path else "egress"
     error = _denial(verdict, direction)
     if error is None:
-        return step("policy", "ok", f"{flow.display_name}: the {direction} rules on this host allow the packet")
+        return codes.POLICY_ALLOWS.step(flow=flow.display_name, direction=direction)
     request = " ".join(filter(None, (*map(str, addresses), flow.display_name if flow.port else "")))
-    return step(
-        "policy",
-        BROKEN,
-        f"{flow.display_name}: {direction} {DENIED}: {error}",
-        "to allow the connection, change the policy. To show the matching rules, run",
-        f"weave policy trace {request}",
-    )
+    return codes.POLICY_DENIES.step(flow=flow.display_name, direction=direction, error=error, request=request)
 
 
 def _denial(verdict: Mapping[str, object], direction: str) -> str | None:

@@ -11,16 +11,19 @@ from dataclasses import replace
 from shlex import quote
 
 from weave.addresses import ip_network
-from weave.api.report import LARGE_VANISH, MODE_NONE, MODE_SLEEVE, PLAIN, SLEEVE_STARTS, LinkReport
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api import codes
+from weave.api.check import as_step
+from weave.api.legacy_text import link_codes
+from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCode, LinkReport
+from weave.api.trace import WARNING, StepReport
 from weave.features.diagnosis.facts import HostFacts, NamespaceState
 from weave.features.diagnosis.findings.containers import container_findings, owners_of, stuck_finding
 from weave.features.diagnosis.findings.host import process_problems
-from weave.features.diagnosis.findings.mesh import LOSS_FIX, WARNING_LOSS_PERCENT, no_reply
+from weave.features.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, no_reply
 from weave.features.diagnosis.findings.underlay import loss_cause_findings
 from weave.features.diagnosis.trace.endpoints import underlay_of
 from weave.features.diagnosis.trace.filters import filter_steps
-from weave.features.diagnosis.trace.path import TracePath, as_step
+from weave.features.diagnosis.trace.path import TracePath
 from weave.features.diagnosis.trace.routes import address_step, route_steps
 from weave.net import ContainerLinkState, NextHop
 
@@ -32,13 +35,7 @@ def steps(path: TracePath) -> Iterator[StepReport]:
     kernel, src, dst = path.kernel, path.src, path.dst
     yield from [_host(path)] if src.is_host else _container(path)
     if not kernel.is_admitted:
-        yield step(
-            "admission",
-            BROKEN,
-            f"weave-npc has not admitted {src.display_name} yet, so all its traffic is blocked",
-            "to see the reason, run",
-            "weave policy status",
-        )
+        yield codes.NOT_ADMITTED.step(source=src.display_name)
     yield from route_steps(path)
     if dst.record is None:
         yield address_step(path)
@@ -46,9 +43,7 @@ def steps(path: TracePath) -> Iterator[StepReport]:
         mac = dst.record["MAC"]
         yield from _static_neighbours(path, mac)
         if dst.is_local:
-            yield step(
-                "forwarding", "ok", f"{dst.display_name} is also on this host, so the bridge forwards to it directly"
-            )
+            yield codes.SAME_HOST.step(destination=dst.display_name)
         else:
             yield from (_neighbour(path, kernel.entries, mac), _forwarding(path, kernel.entries, mac), _link(path))
     yield from filter_steps(path)
@@ -61,10 +56,8 @@ def _loss_causes(path: TracePath) -> Iterator[StepReport]:
     """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
     kernel, host = path.kernel, path.report["Router"]["NickName"]
     yield from map(as_step, process_problems(HostFacts(sleeve=kernel.sleeve)))
-    for found, where in ((kernel.container_loss_causes, path.src.display_name), (kernel.loss_causes, host)):
-        for item in loss_cause_findings(where, found):
-            made = as_step(item)
-            yield {**made, "Command": path.inside(made["Command"])} if found is kernel.container_loss_causes else made
+    yield from map(path.inside, loss_cause_findings(path.src.display_name, kernel.container_loss_causes))
+    yield from map(as_step, loss_cause_findings(host, kernel.loss_causes))
 
 
 # -- the interface ----------------------------------------------------------------------------------------------------
@@ -73,13 +66,9 @@ def _loss_causes(path: TracePath) -> Iterator[StepReport]:
 def _host(path: TracePath) -> StepReport:
     bridge, address = path.report["Bridge"], path.src.address
     if address in path.bridge_addresses:
-        return step("host", "ok", f"the bridge {bridge['Name']} has {address} and MTU {bridge['MTU']}")
-    return step(
-        "host",
-        BROKEN,
-        f"the bridge {bridge['Name']} is missing the address {address}",
-        "restore the address",
-        f"weave expose {address}/{(path.src.network or ip_network(address)).prefixlen}",
+        return codes.BRIDGE_OK.step(bridge=bridge["Name"], address=address, mtu=bridge["MTU"])
+    return codes.BRIDGE_ADDRESS_MISSING.step(
+        bridge=bridge["Name"], address=address, prefix_length=(path.src.network or ip_network(address)).prefixlen
     )
 
 
@@ -87,20 +76,12 @@ def _container(path: TracePath) -> Iterator[StepReport]:
     src, inside, name = path.src, path.kernel.inside, path.interface
     container_id = quote(src.report()["ContainerID"])
     if inside is None and path.kernel.read_error:
-        yield step("container", WARNING, f"cannot inspect {src.display_name}: {path.kernel.read_error}")
+        yield codes.CONTAINER_NOT_INSPECTED.step(source=src.display_name, read_error=path.kernel.read_error)
     elif inside is None:
-        yield step(
-            "container",
-            BROKEN,
-            f"{name} is missing in {src.display_name}, or belongs to another network",
-            "detach the container and attach it again",
-            f"weave detach {container_id}; weave attach {container_id}",
-        )
+        yield codes.INTERFACE_MISSING.step(interface=name, source=src.display_name, container_id=container_id)
     else:
         yield from list(_interface_faults(path, inside)) or [
-            step(
-                "container", "ok", f"{name} is up, on the bridge, with {src.address}, {inside.mac} and MTU {inside.mtu}"
-            )
+            codes.INTERFACE_OK.step(interface=name, address=src.address, mac=inside.mac, actual_mtu=inside.mtu)
         ]
 
 
@@ -108,12 +89,7 @@ def _interface_faults(path: TracePath, inside: ContainerLinkState) -> Iterator[S
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
     kernel, mtu = path.kernel, path.report["Bridge"]["MTU"]
     if not inside.on_bridge:
-        yield step(
-            "container",
-            BROKEN,
-            f"the host-side veth {inside.host_interface} of {path.src.display_name} is not a port of the bridge",
-            "wait for the router to add the port again",
-        )
+        yield codes.VETH_NOT_ON_BRIDGE.step(host_interface=inside.host_interface, source=path.src.display_name)
     if kernel.container is None or kernel.netns is None:
         return
     same_family = frozenset(item for item in kernel.container.addresses if item.version == path.src.address.version)
@@ -135,13 +111,7 @@ def _interface_faults(path: TracePath, inside: ContainerLinkState) -> Iterator[S
         ),
     )
     if inside.mtu < min(mtu, kernel.container.port[1]):
-        yield step(
-            "container",
-            WARNING,
-            f"{path.interface} has MTU {inside.mtu} instead of {mtu}, so larger incoming packets are lost",
-            "unless the MTU is intended, raise it",
-            path.inside(f"ip link set {path.interface} mtu {mtu}"),
-        )
+        yield codes.MTU_TOO_SMALL.step(interface=path.interface, actual_mtu=inside.mtu, mtu=mtu, nsenter=path.nsenter)
 
 
 # -- neighbour, FDB and link ------------------------------------------------------------------------------------------
@@ -151,14 +121,14 @@ def _static_neighbours(path: TracePath, mac: str) -> Iterator[StepReport]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
     for found in path.kernel.netns.neighbours if path.kernel.netns is not None else ():
         if found.address == path.dst.address and found.mac != mac:
-            yield step(
-                "neighbour",
-                BROKEN,
-                f"{path.src.display_name} has a permanent neighbour entry that maps "
-                f"{found.address} to {found.mac}, but {path.dst.display_name} has the MAC {mac}",
-                "remove the entry",
-                path.inside(f"ip neigh del {found.address} dev {found.device}"),
-                safe=True,
+            yield codes.STATIC_NEIGHBOUR_WRONG.step(
+                source=path.src.display_name,
+                address=found.address,
+                actual_mac=found.mac,
+                destination=path.dst.display_name,
+                mac=mac,
+                nsenter=path.nsenter,
+                device=found.device,
             )
 
 
@@ -166,75 +136,44 @@ def _neighbour(path: TracePath, entries: NextHop, mac: str) -> StepReport:
     address = path.dst.address
     protocol = "ARP" if address.version == 4 else "ND"
     if entries.neighbour is None:
-        return step(
-            "neighbour",
-            WARNING,
-            f"this host has no proxy {protocol} entry for {address}, so requests are flooded to all hosts",
-        )
+        return codes.NEIGHBOUR_MISSING.step(protocol=protocol, address=address)
     if entries.neighbour != mac:
-        return step(
-            "neighbour",
-            BROKEN,
-            f"this host answers {protocol} for {address} with {entries.neighbour}, but "
-            f"{path.dst.display_name} has the MAC {mac}",
-            "check whether two containers have that address",
+        return codes.NEIGHBOUR_WRONG.step(
+            protocol=protocol, address=address, neighbour=entries.neighbour, destination=path.dst.display_name, mac=mac
         )
-    return step("neighbour", "ok", f"this host answers {protocol}: {address} is at {mac}")
+    return codes.NEIGHBOUR_OK.step(protocol=protocol, address=address, mac=mac)
 
 
 def _forwarding(path: TracePath, entries: NextHop, mac: str) -> StepReport:
     link, expected = path.link, underlay_of(path.report, path.dst)
     if entries.device is None:
-        return step(
-            "forwarding", WARNING, f"the bridge has no FDB entry for {mac}, so its packets are flooded to all hosts"
-        )
+        return codes.FDB_ENTRY_MISSING.step(mac=mac)
     by_sleeve = link is not None and link["Mode"] == MODE_SLEEVE
     if (entries.vtep is None) != by_sleeve:
-        return step(
-            "forwarding",
-            WARNING,
-            f"{mac} is forwarded via {entries.device}, but the link mode is "
-            f"{'unknown' if link is None else link['Mode']}; the link may be changing its mode",
-        )
+        mode = "unknown" if link is None else link["Mode"]
+        return codes.FDB_MODE_MISMATCH.step(mac=mac, device=entries.device, mode=mode)
     if link is not None and link["Mode"] in PLAIN and expected is not None and entries.vtep not in (None, expected):
-        return step(
-            "forwarding",
-            BROKEN,
-            f"the FDB entry for {mac} points to {entries.vtep}, but {path.dst.host} is "
-            f"at {expected}, so another process has changed the entry",
-            "to make the router restore the entry, run",
-            "weave check",
-        )
+        return codes.FDB_ENTRY_WRONG.step(mac=mac, vtep=entries.vtep, host=path.dst.host, expected=expected)
     towards = "" if entries.vtep is None else f" to {entries.vtep}"
-    return step("forwarding", "ok", f"{mac} is forwarded via {entries.device}{towards}")
+    return codes.FDB_OK.step(mac=mac, device=entries.device, towards=towards)
 
 
 def _link(path: TracePath) -> StepReport:
     host, link = path.dst.host, path.link
     if link is None:
-        return step(
-            "link", BROKEN, f"{host} is no longer part of the mesh", f"check that the router of {host} is running"
-        )
+        return codes.PEER_LEFT.step(host=host)
     if link["Mode"] == MODE_NONE:
-        return step("link", BROKEN, f"there is no link to {host}: {link['Reason']}")
+        return codes.NO_LINK.step(host=host, reason=link["Reason"])
     quality = link["Quality"]
     if link["Mode"] == MODE_SLEEVE and (quality is None or quality["RTTms"] is None):
-        return step(
-            "link",
-            WARNING if link["Reason"].startswith(SLEEVE_STARTS) else BROKEN,
-            *no_reply(link, path.report["Router"]["Port"]),
-            seen=link["Reason"].partition(f": {LARGE_VANISH}")[0],
-        )
+        silence = as_step({**no_reply(link, path.report["Router"]["Port"]), "Seen": link["Reason"]})
+        return {**silence, "State": WARNING} if LinkCode.SLEEVE_STARTING in link_codes(link) else silence
     summary = f"{link['Mode']} {_link_summary(link)}" + (f"; {link['Reason']}" if link["Reason"] else "")
     if not any(peer["Name"] == link["Peer"] and peer["Reachable"] for peer in path.report["Router"]["Peers"]):
-        return step(
-            "link", WARNING, f"the router of {host} cannot be reached; the existing data path stays in use: {summary}"
-        )
+        return codes.LINK_WITHOUT_ROUTER.step(host=host, summary=summary)
     if quality is not None and quality["LossPercent"] >= WARNING_LOSS_PERCENT:
-        return step(
-            "link", WARNING, f"{quality['LossPercent']:.0f}% of the packets to {host} are lost", LOSS_FIX, seen=summary
-        )
-    return step("link", "ok", summary)
+        return codes.LINK_LOSSY.step(loss_percent=quality["LossPercent"], host=host, summary=summary)
+    return codes.LINK_OK.step(summary=summary)
 
 
 def _link_summary(link: LinkReport) -> str:
@@ -251,22 +190,14 @@ def _service(path: TracePath, netns: NamespaceState) -> StepReport:
     if stuck is not None:
         return as_step(stuck_finding("", display_name, stuck))
     if any(item.serves(path.src.address) for item in found):
-        return step("service", "ok", f"a process in {display_name} listens on {flow.display_name}")
+        return codes.LISTENER_OK.step(container=display_name, flow=flow.display_name)
     if found:
         addresses = ", ".join(f"[{item.address}]" if item.address.version == 6 else f"{item.address}" for item in found)
-        return step(
-            "service",
-            BROKEN,
-            f"{display_name} listens on {flow.display_name} only at {addresses}",
-            f"bind the server to all addresses, or to {path.src.address}",
+        return codes.LISTENER_WRONG_ADDRESS.step(
+            container=display_name, flow=flow.display_name, addresses=addresses, address=path.src.address
         )
     others = sorted(
         {item.port for item in netns.listeners if item.protocol == flow.protocol and not item.address.is_loopback}
     )
     known = f" (open ports: {', '.join(map(str, others[:MAX_PORTS_SHOWN]))})" if others else ""
-    return step(
-        "service",
-        BROKEN,
-        f"nothing listens on {flow.display_name} in {display_name}{known}",
-        "start the server, or specify the port that it listens on",
-    )
+    return codes.LISTENER_MISSING.step(flow=flow.display_name, container=display_name, open_ports=known)

@@ -8,11 +8,12 @@ from dataclasses import replace
 
 import trio
 
+from weave.api import codes
+from weave.api.check import as_step
 from weave.api.report import Report
-from weave.api.trace import BROKEN, DIRECTIONS, WARNING, DirectionReport, StepReport, TraceReport, step
+from weave.api.trace import BROKEN, DIRECTIONS, DirectionReport, StepReport, TraceReport
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
-from weave.features.diagnosis.conclusion import HOST_DOWN
 from weave.features.diagnosis.findings.network import unresponsive_router
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, at_address
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
@@ -23,7 +24,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import Flow, TracePath, as_step, lan_directions
+from weave.features.diagnosis.trace.path import Flow, TracePath, lan_directions
 from weave.features.diagnosis.trace.policy import PolicyController
 from weave.features.diagnosis.trace.steps import steps
 from weave.mesh.service import MeshService
@@ -90,20 +91,12 @@ class Tracer:
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
         if not self._mesh.core.is_reachable(peer):
-            return [
-                step(
-                    "router",
-                    WARNING,
-                    f"the router of {nickname} {HOST_DOWN}",
-                    "check that the router is running. For details, run",
-                    "weave check",
-                )
-            ]
+            return [codes.TRACE_HOST_UNREACHABLE.step(nickname=nickname)]
         with trio.move_on_after(TIMEOUT_S):
             try:
                 return decode_steps(await self.calls.call(peer, encode_request(request)))
             except RemoteError as exc:
-                return [step("router", WARNING, f"the router of {nickname} sent an invalid response: {exc}")]
+                return [codes.TRACE_RESPONSE_INVALID.step(nickname=nickname, error=exc)]
         return [as_step(unresponsive_router(nickname, ""))]
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
@@ -114,12 +107,12 @@ class Tracer:
         src = at_address(report, decoded.source, decoded.args[0])
         dst = at_address(report, decoded.destination, decoded.args[1])
         if not src.is_local:
-            where = f"; it is on {src.record['NickName']}" if src.record is not None else ""
-            return encode_steps([step("router", BROKEN, f"{src.address} is not on this host{where}")])
+            where = f", but on {src.record['NickName']}" if src.record is not None else ""
+            return encode_steps([codes.ENDPOINT_MOVED.step(address=src.address, where=where)])
         try:
             return encode_steps(await self._local(report, src, dst, decoded.flow))
         except EnvironmentFailure as exc:
-            return encode_steps([step("router", WARNING, f"cannot read the kernel state of this host: {exc}")])
+            return encode_steps([codes.TRACE_FAILED.step(error=exc)])
 
 
 def _is_repairable(item: StepReport) -> bool:

@@ -1,0 +1,61 @@
+"""The catalogue of findings agrees with its callers, with the documentation and with older routers."""
+
+import ast
+import re
+from pathlib import Path
+from string import Formatter
+
+import pytest
+
+from weave.api import codes
+from weave.api.check import FindingType
+from weave.api.legacy_text import code_of
+
+ROOT = Path(__file__).parents[3]
+TYPES = {name: value for name, value in vars(codes).items() if isinstance(value, FindingType)}
+
+
+def templates(finding_type: FindingType) -> str:
+    return " ".join((finding_type.cause, finding_type.remedy, finding_type.command, finding_type.evidence))
+
+
+@pytest.fixture(scope="module")
+def sources() -> list[str]:
+    texts = (path.read_text() for path in (ROOT / "weave").rglob("*.py"))
+    return [text for text in texts if "from weave.api import codes" in text]
+
+
+def test_each_code_is_named_like_its_constant() -> None:
+    assert [finding_type.code for finding_type in TYPES.values()] == [name.lower().replace("_", "-") for name in TYPES]
+
+
+def test_each_code_is_used(sources: list[str]) -> None:
+    assert {name for text in sources for name in re.findall(r"\bcodes\.([A-Z0-9_]+)", text)} == set(TYPES)
+
+
+def test_each_caller_passes_the_fields_of_the_templates(sources: list[str]) -> None:
+    calls = [node for text in sources for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)]
+    for call in calls:
+        if called := re.fullmatch(r"codes\.(\w+)\.(finding|step)", ast.unparse(call.func)):
+            fields = {field for _, field, _, _ in Formatter().parse(templates(TYPES[called[1]])) if field}
+            assert {keyword.arg for keyword in call.keywords} - {"state", "subject", "other"} == fields, called[1]
+
+
+def test_the_documentation_has_one_row_for_each_problem() -> None:
+    _, _, table = (ROOT / "docs/troubleshooting.md").read_text().partition("## Findings by code")
+    labels = {"broken": "broken", "doubt": "warning", "note": "note"}
+    problems = [(known.code, labels[known.severity]) for known in TYPES.values() if known.severity != "ok"]
+    assert sorted(re.findall(r"^\| `([\w-]+)` \| (\w+) \|", table, re.MULTILINE)) == sorted(problems)
+
+
+def test_no_finding_advises_running_the_check() -> None:
+    assert [known.code for known in TYPES.values() if "weave check" in templates(known)] == []
+
+
+@pytest.mark.parametrize(
+    "finding_type",
+    [codes.POLICY_DENIES, codes.TRACE_HOST_UNREACHABLE, codes.FIREWALL_MAY_DROP, codes.FIREWALL_DROPS_SOURCE],
+    ids=lambda finding_type: finding_type.code,
+)
+def test_older_routers_still_get_the_text_that_they_compare(finding_type: FindingType) -> None:
+    assert code_of(finding_type.subject, finding_type.cause) == finding_type.code
