@@ -16,10 +16,40 @@ def catalogue() -> dict[str, FindingType]:
 
 # -- Warnings of the router --------------------------------------------------------------------------------------------
 
-RECONCILE_FAILED = FindingType("reconcile-failed", "router", BROKEN, "{error}")
+RECONCILE_FAILED = FindingType("reconcile-failed", "router", BROKEN, "{message}")
 HOST_CLONED = FindingType("host-cloned", "router", BROKEN, "{message}")
 PEER_CLONED = FindingType("peer-cloned", "router", BROKEN, "{message}")
 STATE_OUTDATED = FindingType("state-outdated", "router", WARNING, "{message}")
+STATE_NOT_STORED = FindingType("state-not-stored", "router", BROKEN, "{message}")
+CONTAINER_NOT_RECOVERED = FindingType("container-not-recovered", "router", BROKEN, "{message}")
+RANGE_OVERLAPS_ROUTE = FindingType("range-overlaps-route", "router", BROKEN, "{message}")
+SLEEVE_FAILED = FindingType("sleeve-failed", "router", BROKEN, "{message}")
+DIRECT_ROUTING_FAILED = FindingType("direct-routing-failed", "router", BROKEN, "{message}")
+DNS_NOT_LISTENING = FindingType("dns-not-listening", "router", BROKEN, "{message}")
+SECOND_ROUTER = FindingType(
+    "second-router",
+    "router",
+    WARNING,
+    "a second router tried to start on this host and was refused",
+    remedy="if a service or container keeps starting that router, stop it",
+)
+TOO_MANY_HOST_ADDRESSES = FindingType(
+    "too-many-host-addresses",
+    "router",
+    WARNING,
+    "this host has {count} IP addresses, but publishes only {limit}; network policy on other hosts treats the "
+    "remaining addresses as external",
+)
+INTERFACE_NOT_REMOVED = FindingType("interface-not-removed", "router", WARNING, "{message}")
+SERVICE_LABEL_INVALID = FindingType("service-label-invalid", "router", BROKEN, "{message}")
+DOCKER_SUBNET_MISMATCH = FindingType("docker-subnet-mismatch", "router", BROKEN, "{message}")
+COMPOSE_CONFIG_DIFFERS = FindingType("compose-config-differs", "router", WARNING, "{message}")
+SERVICE_FAULT = FindingType("service-fault", "router", BROKEN, "{message}")
+VIP_FAULT = FindingType("vip-fault", "router", BROKEN, "{message}")
+EGRESS_FAULT = FindingType("egress-fault", "router", BROKEN, "{message}")
+BGP_FAULT = FindingType("bgp-fault", "router", BROKEN, "{message}")
+CLUSTER_FAULT = FindingType("cluster-fault", "router", BROKEN, "{message}")
+EXPORT_FAULT = FindingType("export-fault", "router", BROKEN, "{message}")
 
 # -- Hosts -------------------------------------------------------------------------------------------------------------
 
@@ -328,6 +358,21 @@ SERVER_NOT_READING = FindingType(
     "the process that listens on udp/{port} in {container} is not reading its socket, and the receive queue is full",
     remedy="restart the process, or find out why it is blocked",
     evidence="{waiting} bytes were not read for one second",
+)
+INTERFACE_LOST = FindingType(
+    "interface-lost",
+    "container",
+    BROKEN,
+    "{name} has lost its interface {interface} and is no longer attached (it had {addresses})",
+    command="weave attach {container}",
+    is_safe=True,
+)
+RUNTIME_INTERFACE_LOST = FindingType(
+    "runtime-interface-lost",
+    "container",
+    BROKEN,
+    "{name} has lost its interface {interface} and is no longer attached (it had {addresses})",
+    remedy="restart the container, so that its runtime attaches it again",
 )
 
 # -- Peers and links ---------------------------------------------------------------------------------------------------
@@ -1363,9 +1408,66 @@ CLIENT_BLOCKED = FindingType(
     "{flow}: the probes came from {sender}, not from {client}",
     remedy="on {host}, {text}",
 )
+SERVICES_UNSUPPORTED = FindingType(
+    "services-unsupported",
+    "service",
+    BROKEN,
+    "the weave version on {peer} has no services, so its containers cannot use the service {service}",
+    remedy="upgrade weave on {peer}",
+)
+SERVICE_IN_OTHER_SUBNET = FindingType(
+    "service-in-other-subnet",
+    "service",
+    BROKEN,
+    "the service {service} has no {missing} in the client's subnet ({subnets}), and subnets are isolated",
+    remedy="attach the client to the subnet of the backends, or add backends and a service IP (`--address "
+    "net:SUBNET`) in the client's subnet",
+)
+SERVICE_EMPTY = FindingType(
+    "service-empty",
+    "service",
+    WARNING,
+    "the service {service} has no backends, so it refuses connections",
+    remedy="start containers {selector}, or remove the service: `weave service rm {service}`",
+)
+SERVICE_DRAINING = FindingType(
+    "service-draining",
+    "service",
+    WARNING,
+    "all healthy backends of the service {service} are draining, so it refuses new connections",
+    remedy="start another backend, or run `weave service drain --undo {service} CONTAINER`; on a drained host, run "
+    "`weave drain --undo`",
+)
+SERVICE_DOWN = FindingType(
+    "service-down",
+    "service",
+    BROKEN,
+    "the service {service} has no healthy backend, so it refuses connections",
+    remedy="check the backends that `weave service ls` lists; if they work, correct the ports or --check with `weave "
+    "service add`",
+    evidence="{evidence}",
+)
+IMPORTED_SERVICE_DOWN = FindingType(
+    "imported-service-down",
+    "service",
+    BROKEN,
+    "the imported service {service} has no ready backend that this host can use",
+    remedy="check the backends in the exporting clusters ({clusters}), and the state of those clusters",
+    command="weave cluster ls",
+)
+VIP_OWNERLESS = FindingType(
+    "vip-ownerless",
+    "vip",
+    BROKEN,
+    "no host owns the VIP {address} ({reasons})",
+    remedy="remove that cause, or choose another address",
+)
 
 # -- Clusters and container networks -----------------------------------------------------------------------------------
 
+CLUSTER_PEER_FAILED = FindingType("cluster-peer-failed", "clusters", WARNING, "{message}")
+CLUSTER_UNREACHABLE = FindingType("cluster-unreachable", "clusters", BROKEN, "{message}")
+CLUSTER_UNROUTED = FindingType("cluster-unrouted", "clusters", BROKEN, "{message}")
 CLUSTER_NOT_TRACED = FindingType(
     "cluster-not-traced",
     "address",
@@ -1373,4 +1475,59 @@ CLUSTER_NOT_TRACED = FindingType(
     "{address} is in the cluster {name}, whose hosts and policies are not traced",
     remedy="to see whether a policy denies the connection, run on a host of {name}",
     command="weave flows --denied",
+)
+CLUSTER_SUBNET_ISOLATED = FindingType(
+    "cluster-subnet-isolated",
+    "clusters",
+    BROKEN,
+    "{destination} is in the cluster {cluster}, and only the default subnet {default} reaches other clusters",
+    remedy="attach the client to the default subnet",
+)
+CLUSTERS_JOINED = FindingType(
+    "clusters-joined",
+    "clusters",
+    "note",
+    "{message}",
+    remedy="the other clusters were not checked; check each from one of its hosts",
+)
+ADDRESS_IN_NO_CLUSTER = FindingType(
+    "address-in-no-cluster",
+    "clusters",
+    BROKEN,
+    "{destination} is in --network-range, but in no joined cluster",
+    remedy="to list the clusters, run",
+    command="weave cluster ls",
+)
+CLUSTER_IGNORED = FindingType(
+    "cluster-ignored", "clusters", BROKEN, "this host ignores the cluster {cluster}: {reason}"
+)
+CLUSTER_ADDRESS_UNKNOWN = FindingType(
+    "cluster-address-unknown",
+    "clusters",
+    BROKEN,
+    "no container or host of the cluster {cluster} has {destination}",
+    remedy="check in that cluster that the container is running",
+)
+CLUSTER_HOSTS_UNREACHABLE = FindingType(
+    "cluster-hosts-unreachable",
+    "clusters",
+    WARNING,
+    "cannot reach {down} in the cluster {cluster}",
+    remedy="for the cause, run `weave status connections` on a host of that cluster",
+)
+CLUSTER_LINK_DOWN = FindingType(
+    "cluster-link-down",
+    "clusters",
+    BROKEN,
+    "there is no data path to {dead} in the cluster {cluster}",
+    remedy="allow UDP on the router's port between the sites, or to a relay; `weave status links` shows the reason",
+)
+NETWORKS_ISOLATED = FindingType(
+    "networks-isolated",
+    "isolation",
+    BROKEN,
+    "{destination} is in the network {network}, the client is in {client_network}, and networks are isolated "
+    "from each other",
+    remedy="to allow the traffic, connect the client to {network} with `docker network connect` or `podman network "
+    "connect`",
 )

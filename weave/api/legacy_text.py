@@ -2,14 +2,16 @@
 
 Older routers send their findings, trace steps, link reasons and IPAM status without codes. The fragments below are
 the wording of those releases, so they never change. The errors of mesh connections have no code in any release.
+
+Error messages have the form "cause; fix". This module also splits them, for display only.
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, cast
 
 from weave.api import codes
-from weave.api.check import CheckReport, FindingReport, FindingState, PathReport, conclude, finding
+from weave.api.check import CheckReport, FindingReport, FindingState, FindingType, PathReport, conclude, finding
 from weave.api.report import ConnectionReport, IpamReport, LinkCode, LinkReport, Report
 from weave.api.trace import BROKEN, DIRECTIONS, UNCLASSIFIED, StepReport, TraceReport
 
@@ -89,6 +91,19 @@ def read_finding(state: FindingState, subject: str, host: str, text: str) -> Fin
 def read_warning(text: str) -> FindingReport:
     """Build a finding from a router's warning that has no code."""
     return read_finding(BROKEN, "router", "", text)
+
+
+def read_error(finding_type: FindingType, message: str, host: str = "") -> FindingReport:
+    """Build a finding of a known type from an error message that has both the cause and the fix."""
+    typed = finding_type.finding(host, message=message)
+    return {**read_finding(typed["State"], typed["Subject"], host, typed["Text"]), "Code": typed["Code"]}
+
+
+def read_errors(
+    finding_type: FindingType, messages: Callable[[], Iterable[str | None]]
+) -> Callable[[], list[FindingReport]]:
+    """Return a `Component.warnings` callback for a source of error messages. None stands for no error."""
+    return lambda: [read_error(finding_type, message) for message in messages() if message is not None]
 
 
 def router_warnings(report: Report) -> list[FindingReport]:

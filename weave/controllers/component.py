@@ -17,7 +17,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import FindingReport
 from weave.api.control import ContainerAttachment
-from weave.api.legacy_text import read_warning
+from weave.api.legacy_text import read_error, read_warning
 from weave.api.report import EndpointReport, NameReport, Report
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.trace import StepReport
@@ -145,7 +145,7 @@ class ComponentRegistry:
             for warning in component.warnings()
         ]
         warnings += [
-            codes.RECONCILE_FAILED.finding(error=reconciler.error)
+            read_error(codes.RECONCILE_FAILED, reconciler.error)
             for reconciler in running_reconcilers()
             if reconciler.error is not None
         ]

@@ -5,6 +5,8 @@ from functools import partial
 
 import trio
 
+from weave.api import codes
+from weave.api.legacy_text import read_errors
 from weave.api.server.operations import Operation
 from weave.controllers.component import Component
 from weave.controllers.links.link_manager import PROVES
@@ -27,7 +29,11 @@ def _base_components(router: RouterFeatures, host_lock: Component) -> list[Compo
         host_lock,
         None if router.revocations is None else router.revocations.base_component,
         *router.clusters.base_components,
-        Component(name="disk", tasks=(router.persister.reconciler.run,), warnings=lambda: router.disk.warnings),
+        Component(
+            name="disk",
+            tasks=(router.persister.reconciler.run,),
+            warnings=read_errors(codes.STATE_NOT_STORED, lambda: router.disk.warnings),
+        ),
         router.encryption_component,
         router.ipam_component,
         None if router.name_servers is None else router.name_servers.component,
@@ -67,7 +73,9 @@ def _other_components(router: RouterFeatures) -> list[Component]:
         router.sleeve_component,
         None if router.revocations is None else router.revocations.component,
         Component(
-            name="routes", tasks=(router.range_watch.reconciler.run,), warnings=lambda: router.range_watch.warnings
+            name="routes",
+            tasks=(router.range_watch.reconciler.run,),
+            warnings=read_errors(codes.RANGE_OVERLAPS_ROUTE, lambda: router.range_watch.warnings),
         ),
         router.lazy_diagnosis.component,
         router.flow_cache.component,

@@ -12,6 +12,8 @@ import trio
 from store import Store
 from weave import __version__
 from weave.addresses import IPInterface, ip_interface
+from weave.api import codes
+from weave.api.legacy_text import read_errors
 from weave.api.report import EndpointReport
 from weave.cni.plan import CniSettings
 from weave.config.settings import Settings
@@ -397,7 +399,7 @@ class Controllers:
             recover=self.containers.recovery.recover,
             tasks=(self.containers.collector.run, self.containers.recovery.claim_orphans),
             channels={endpoints.CHANNEL: self._endpoints_changed},
-            warnings=self.containers.recovery.warnings,
+            warnings=read_errors(codes.CONTAINER_NOT_RECOVERED, self.containers.recovery.warnings),
             findings=self.containers.findings,
         )
 
@@ -418,7 +420,7 @@ class Controllers:
             name="sleeve",
             tasks=(self.sleeve.run,),
             metrics=partial(sleeve_metrics, self.sleeve),
-            warnings=lambda: [] if self.sleeve.failure is None else [self.sleeve.failure],
+            warnings=read_errors(codes.SLEEVE_FAILED, lambda: [self.sleeve.failure]),
         )
 
     def _subscribe(self) -> None:

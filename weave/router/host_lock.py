@@ -16,6 +16,8 @@ from struct import Struct
 
 import trio
 
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, LocalError
 
@@ -55,13 +57,8 @@ class HostLock:
                     self._refused_at = trio.current_time()
             await trio.sleep(POLL_S)  # any local user can connect
 
-    def _warnings(self) -> list[str]:
-        if trio.current_time() - self._refused_at > WARN_S:
-            return []
-        return [
-            "a second router tried to start on this host and was refused; if a service or container keeps "
-            "starting that router, stop it"
-        ]
+    def _warnings(self) -> list[FindingReport]:
+        return [] if trio.current_time() - self._refused_at > WARN_S else [codes.SECOND_ROUTER.finding()]
 
 
 @asynccontextmanager

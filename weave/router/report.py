@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from weave.addresses import join_host_port
 from weave.api import codes
 from weave.api.check import FindingReport
+from weave.api.legacy_text import read_error
 from weave.api.report import (
     MODE_NONE,
     MODE_SLEEVE,
@@ -89,7 +90,7 @@ def router_report(
 
 def _mesh_warnings(mesh: MeshService) -> list[FindingReport]:
     types = {"peer-cloned": codes.PEER_CLONED, "cloned": codes.HOST_CLONED, "outdated": codes.STATE_OUTDATED}
-    return [types[kind].finding(message=message) for kind, message in mesh.core.warnings_with_kinds()]
+    return [read_error(types[kind], message) for kind, message in mesh.core.warnings_with_kinds()]
 
 
 def _connections(

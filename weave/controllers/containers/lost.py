@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
-from weave.api.check import THIS_HOST, FindingReport, finding
+from weave.api import codes
+from weave.api.check import THIS_HOST, FindingReport
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
-from weave.api.trace import BROKEN
 from weave.controllers.containers.leases import namespace_at
 
 MAX_LOST = 32
@@ -67,16 +67,11 @@ def _is_running(item: ContainerAttachment, identity: str) -> bool:
 def _finding(item: ContainerAttachment) -> FindingReport:
     labels = (fqdn.partition(".")[0] for fqdn in item.fqdns)  # Podman also registers the short id as a name
     name = next((label for label in labels if label != short_id(item.container)), short_id(item.container))
-    cause = (
-        f"{name} has lost its interface {item.interface} and is no longer attached (it had "
-        f"{', '.join(str(address.ip) for address in item.addresses)})"
-    )
-    fix = (
-        ("", f"weave attach {quote(item.container)}")
-        if item.network is None
-        else ("restart the container, so that its runtime attaches it again", "")
-    )
-    return {
-        **finding(BROKEN, "container", THIS_HOST, cause, *fix, safe=item.network is None),
-        "Container": {"ID": item.container, "Name": name},
-    }
+    addresses = ", ".join(str(address.ip) for address in item.addresses)
+    if item.network is None:
+        lost = codes.INTERFACE_LOST.finding(
+            THIS_HOST, name=name, interface=item.interface, addresses=addresses, container=quote(item.container)
+        )
+    else:
+        lost = codes.RUNTIME_INTERFACE_LOST.finding(THIS_HOST, name=name, interface=item.interface, addresses=addresses)
+    return {**lost, "Container": {"ID": item.container, "Name": name}}

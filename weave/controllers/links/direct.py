@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import replace
 
 from weave.addresses import IPNetwork, ip_network
+from weave.api import codes
+from weave.api.legacy_text import read_errors
 from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, LinkCode
 from weave.controllers.component import Component
 from weave.controllers.links.underlay import LinkDecision
@@ -74,7 +76,7 @@ class DirectPaths:
             tasks=(self.links.run,),
             leave=self.links.leave,
             features={DIRECT: offer(self._subnets, self._ranges)},
-            warnings=lambda: [] if self.links.failure is None else [self.links.failure],
+            warnings=read_errors(codes.DIRECT_ROUTING_FAILED, lambda: [self.links.failure]),
         )
 
     def decide(

@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_network
+from weave.api import codes
+from weave.api.legacy_text import read_errors
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
@@ -116,7 +118,7 @@ class NameServers:
             tasks=(self.run,),
             peers_changed=self.reachable,
             channels={CHANNEL: lambda _: self.endpoints_changed()},
-            warnings=lambda: self.server.problems,
+            warnings=read_errors(codes.DNS_NOT_LISTENING, lambda: self.server.problems),
         )
 
     def bridge_has(self, addresses: Sequence[IPInterface]) -> None:

@@ -15,6 +15,8 @@ from typing import NoReturn
 import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_network, join_host_port, mac_bytes
+from weave.api import codes
+from weave.api.legacy_text import read_errors
 from weave.api.report import BgpReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.config.bgp import ConfiguredRouter
@@ -111,7 +113,7 @@ class BgpSpeaker:
             channels={ADVERTISED.channel: self._anycast.replica.receive},
             refused=lambda: +Counter({"malformed BGP address": self._anycast.replica.refused}),
             metrics=self._metrics,
-            warnings=self._warnings,
+            warnings=read_errors(codes.BGP_FAULT, self._warnings),
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

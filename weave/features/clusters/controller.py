@@ -13,8 +13,10 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress, IPNetwork
+from weave.api import codes
 from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedEndpointReport
 from weave.api.errors import Conflict, NotFound
+from weave.api.legacy_text import read_errors
 from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
@@ -157,7 +159,7 @@ class Clusters:
         """Return the tasks and handlers that the router runs for this feature."""
         return Component(
             name="clusters",
-            warnings=self._warnings,
+            warnings=read_errors(codes.CLUSTER_FAULT, self._warnings),
             refused=self._refused,
             findings=lambda: self._health().findings(),
             explain=self._explain,

@@ -9,17 +9,17 @@ from dataclasses import dataclass
 from itertools import product
 
 from weave.addresses import IPAddress, IPNetwork, ip_interface, is_within
-from weave.api.check import THIS_HOST, FindingReport, finding
+from weave.api import codes
+from weave.api.check import THIS_HOST, FindingReport, as_step
 from weave.api.clusters import CONNECTED, LOCAL, UNREACHABLE, summarise_clusters
-from weave.api.legacy_text import read_finding
+from weave.api.legacy_text import read_error
 from weave.api.report import EndpointReport
 from weave.api.text.formatting import first_names
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api.trace import BROKEN, StepReport
 from weave.clusters import Cluster
 from weave.features.clusters.state import ClusterState
 from weave.names import PeerName
 
-SUBJECT = "clusters"
 MAX_HOSTS_SHOWN = 3
 
 
@@ -42,13 +42,7 @@ def explain_subnet(
             and any(destination in range_ for range_ in cluster.ranges)
             and not any(is_within(default, subnet) for subnet in subnets)
         ):
-            yield step(
-                SUBJECT,
-                BROKEN,
-                f"{destination} is in the cluster {cluster.name}, and only the default subnet "
-                f"{default} reaches other clusters",
-                "attach the client to the default subnet",
-            )
+            yield codes.CLUSTER_SUBNET_ISOLATED.step(destination=destination, cluster=cluster.name, default=default)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,20 +70,14 @@ class ClusterHealth:
         rows, peers = self.state.reports(self.reachable), self.state.joined_peers()
         for row in rows:
             if row["State"] == UNREACHABLE:  # equal to the router's delayed warning, so that `weave check` shows one
-                yield read_finding(BROKEN, "router", THIS_HOST, unreachable_text(row["Name"]))
+                yield read_error(codes.CLUSTER_FAULT, unreachable_text(row["Name"]), THIS_HOST)
             elif row["State"] == CONNECTED:
                 hosts = [peer for peer, cluster in peers.items() if cluster.name == row["Name"]]
                 yield from self._host_findings(row["Name"], hosts)
         if self.is_connected:  # otherwise the router reports these failures as errors
-            yield from (read_finding(WARNING, SUBJECT, THIS_HOST, text) for text in self.failed_peers)
+            yield from (read_error(codes.CLUSTER_PEER_FAILED, text, THIS_HOST) for text in self.failed_peers)
         if len(working := [row for row in rows if row["State"] in (LOCAL, CONNECTED)]) > 1:
-            yield finding(
-                "note",
-                SUBJECT,
-                "",
-                summarise_clusters(working),
-                "to check another cluster, run `weave check` on one of its hosts",
-            )
+            yield codes.CLUSTERS_JOINED.finding(message=summarise_clusters(working))
 
     def explain(self, destination: IPAddress, owner: PeerName | None) -> Iterator[StepReport]:
         """Yield why an address of another cluster does not answer. `owner` is the host that announces the address."""
@@ -105,50 +93,26 @@ class ClusterHealth:
         )
         if cluster is None or range_ is None:
             if any(destination in network for network in state.network_ranges):
-                yield step(
-                    SUBJECT,
-                    BROKEN,
-                    f"{destination} is in --network-range, but in no joined cluster",
-                    "to list the clusters, run",
-                    "weave cluster ls",
-                )
+                yield codes.ADDRESS_IN_NO_CLUSTER.step(destination=destination)
         elif cluster in state.conflicts:
-            yield step(SUBJECT, BROKEN, f"this host ignores the cluster {cluster.name}: {state.conflicts[cluster][1]}")
+            yield codes.CLUSTER_IGNORED.step(cluster=cluster.name, reason=state.conflicts[cluster][1])
         elif range_ in self.unrouted:
-            yield step(SUBJECT, BROKEN, self.unrouted[range_])
+            yield as_step(read_error(codes.CLUSTER_UNROUTED, self.unrouted[range_]))
         elif cluster == state.local:
             return
         elif not any(peer in self.reachable for peer, each in state.peers.items() if each == cluster):
-            yield step(SUBJECT, BROKEN, unreachable_text(cluster.name))
+            yield as_step(read_error(codes.CLUSTER_UNREACHABLE, unreachable_text(cluster.name)))
         elif owner is None:
-            yield step(
-                SUBJECT,
-                BROKEN,
-                f"no container or host of the cluster {cluster.name} has {destination}",
-                "check in that cluster that the container is running",
-            )
+            yield codes.CLUSTER_ADDRESS_UNKNOWN.step(cluster=cluster.name, destination=destination)
         else:
             for item in self._host_findings(cluster.name, [owner]):
-                yield step(SUBJECT, BROKEN, item["Cause"], item["Remedy"])
+                yield as_step({**item, "State": BROKEN})
 
     def _host_findings(self, cluster: str, hosts: Sequence[PeerName]) -> Iterator[FindingReport]:
         if down := [peer for peer in hosts if peer not in self.reachable]:
-            yield finding(
-                WARNING,
-                SUBJECT,
-                THIS_HOST,
-                f"cannot reach {self._list(down)} in the cluster {cluster}",
-                "for the cause, run `weave check` on a host of that cluster",
-            )
+            yield codes.CLUSTER_HOSTS_UNREACHABLE.finding(THIS_HOST, down=self._list(down), cluster=cluster)
         if dead := [peer for peer in hosts if peer in self.reachable and peer in self.dead_links]:
-            yield finding(
-                BROKEN,
-                SUBJECT,
-                THIS_HOST,
-                f"there is no data path to {self._list(dead)} in the cluster {cluster}",
-                "allow UDP on the router's port between the sites, or to a relay; `weave "
-                "status links` shows the reason",
-            )
+            yield codes.CLUSTER_LINK_DOWN.finding(THIS_HOST, dead=self._list(dead), cluster=cluster)
 
     def _list(self, peers: Sequence[PeerName]) -> str:
         return first_names(sorted(self.nicknames.get(peer) or peer for peer in peers), MAX_HOSTS_SHOWN)

@@ -9,6 +9,8 @@ import trio
 
 from store import Store
 from weave.addresses import IPInterface
+from weave.api import codes
+from weave.api.legacy_text import read_errors
 from weave.api.server.app import Statistics
 from weave.api.server.serve import serve_app
 from weave.clock import sleep_about
@@ -71,7 +73,11 @@ class DockerService:
     @property
     def component(self) -> Component:
         """Return the task that the router runs for Docker."""
-        return Component(name="Docker", tasks=(self.run,), warnings=self.service_labels.warnings)
+        return Component(
+            name="Docker",
+            tasks=(self.run,),
+            warnings=read_errors(codes.SERVICE_LABEL_INVALID, self.service_labels.warnings),
+        )
 
     async def remove_networks(self, *, force: bool) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""

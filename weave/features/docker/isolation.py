@@ -12,9 +12,10 @@ from math import ceil
 import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_interface
+from weave.api import codes
 from weave.api.report import EndpointReport
 from weave.api.text.hosts import EXPOSE
-from weave.api.trace import BROKEN, StepReport, step
+from weave.api.trace import StepReport
 from weave.controllers.component import Component
 from weave.controllers.containers.lifecycle import Containers
 from weave.features.docker.isolation_ruleset import DOCKER_BRIDGES, Host, Ports, is_isolated, isolation_tables
@@ -86,14 +87,10 @@ class NetworkIsolation:
         sources = [ip_interface(text).ip for text in client["Addresses"]]
         if is_isolated(self._networks.isolated_subnets(), sources, destination):
             near, far = self._networks.network_of(sources[0]), self._networks.network_of(destination)
-            yield step(
-                "isolation",
-                BROKEN,
-                f"{destination} is in the network {far}, the client is in "
-                f"{f'the network {near}' if near else 'the common subnet'}, and networks are isolated from "
-                "each other",
-                f"to allow the traffic, connect the client to {far} with `docker network "
-                "connect` or `podman network connect`",
+            yield codes.NETWORKS_ISOLATED.step(
+                destination=destination,
+                network=far,
+                client_network=f"the network {near}" if near else "the common subnet",
             )
 
     def _desired(self) -> list[Table]:

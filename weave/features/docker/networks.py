@@ -22,6 +22,9 @@ from dataclasses import dataclass
 from store import Store
 from store.changes import Delete, Put
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
+from weave.api import codes
+from weave.api.check import FindingReport
+from weave.api.legacy_text import read_error
 from weave.api.networks import NetworkReport
 from weave.controllers.component import Component
 from weave.controllers.lww import Codec, PeerTable
@@ -85,7 +88,7 @@ class Networks:
             name="Docker networks",
             recover=self.recover,
             channels={CHANNEL: self.entries_changed},
-            warnings=lambda: sorted(self.conflicts()),
+            warnings=self._warnings,
         )
 
     @property
@@ -145,6 +148,13 @@ class Networks:
     def conflicts(self) -> frozenset[str]:
         """Return the warnings about local networks that differ from the network of the same name on other hosts."""
         return self.subnet_conflicts() | self._service_conflicts()
+
+    def _warnings(self) -> list[FindingReport]:
+        """Return the conflicts as findings. A Compose digest also differs between directories and during an update."""
+        return [
+            *(read_error(codes.DOCKER_SUBNET_MISMATCH, message) for message in sorted(self.subnet_conflicts())),
+            *(read_error(codes.COMPOSE_CONFIG_DIFFERS, message) for message in sorted(self._service_conflicts())),
+        ]
 
     def _service_conflicts(self) -> frozenset[str]:
         """Return a warning for each Compose service that another host runs with a different configuration."""

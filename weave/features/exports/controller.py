@@ -15,7 +15,9 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress, IPNetwork
+from weave.api import codes
 from weave.api.exports import MAX_SERVICES, ImportReport
+from weave.api.legacy_text import read_errors
 from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.api.virtual_servers import VirtualServer
@@ -106,7 +108,7 @@ class Exports:
             recover=self.publisher.recover,
             tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
             channels={CLUSTERSET_IPS.channel: replica.receive},
-            warnings=self._warnings,
+            warnings=read_errors(codes.EXPORT_FAULT, self._warnings),
             virtual_servers=self._virtual_servers,
             explain=self._explain,
             features={ALLOCATES: True} if self._addresses.can_allocate else {},

@@ -3,7 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from weave.addresses import IPAddress
-from weave.api.trace import BROKEN, StepReport, step
+from weave.api import codes
+from weave.api.trace import StepReport
 from weave.api.virtual_servers import VirtualServer
 from weave.features.balancing.pools import Pools, Target
 
@@ -31,10 +32,4 @@ def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
 def explain(key: str, clusters: Sequence[str], pools: Pools) -> Iterator[StepReport]:
     """Yield a failed step if the imported service `key`, which `clusters` export, has no backend in `pools`."""
     if not any(pool.backends for pool in pools.values()):
-        yield step(
-            "service",
-            BROKEN,
-            f"the imported service {key} has no ready backend that this host can use",
-            f"check the backends in the exporting clusters ({', '.join(clusters)}), and the state of those clusters",
-            "weave cluster ls",
-        )
+        yield codes.IMPORTED_SERVICE_DOWN.step(service=key, clusters=", ".join(clusters))

@@ -8,6 +8,8 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress
+from weave.api import codes
+from weave.api.check import FindingReport
 from weave.api.control import HostAddresses
 from weave.controllers.component import Component
 from weave.controllers.disk import Persister
@@ -92,15 +94,10 @@ class Hosts:
         """Return the nicknames of all hosts, including hosts that have been down for a long time."""
         return {name: host.nickname for name, host in self._directory.hosts.items()}
 
-    def _warnings(self) -> list[str]:
-        return (
-            []
-            if len(self._own) <= MAX_ADDRESSES
-            else [
-                f"this host has {len(self._own)} IP addresses, but publishes only {MAX_ADDRESSES}; network policy on "
-                "other hosts treats the remaining addresses as external"
-            ]
-        )
+    def _warnings(self) -> list[FindingReport]:
+        if len(self._own) <= MAX_ADDRESSES:
+            return []
+        return [codes.TOO_MANY_HOST_ADDRESSES.finding(count=len(self._own), limit=MAX_ADDRESSES)]
 
     async def _recover(self) -> None:
         stored = {}

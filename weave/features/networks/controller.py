@@ -15,8 +15,10 @@ import trio
 from store import Store
 from store.changes import Delete, Put
 from weave.addresses import IPAddress
+from weave.api import codes
 from weave.api.control import ExtraAttachment
 from weave.api.errors import Conflict
+from weave.api.legacy_text import read_errors
 from weave.clock import sleep_about
 from weave.cni.chain import Values, input_for
 from weave.cni.errors import CniError, Code
@@ -87,7 +89,10 @@ class SecondaryInterfaces:
     def component(self) -> Component:
         """Return the garbage collection task and the warnings that the router registers."""
         return Component(
-            name="interfaces of other networks", recover=self.recover, tasks=(self.sweep,), warnings=self._stuck.values
+            name="interfaces of other networks",
+            recover=self.recover,
+            tasks=(self.sweep,),
+            warnings=read_errors(codes.INTERFACE_NOT_REMOVED, self._stuck.values),
         )
 
     async def recover(self) -> None:

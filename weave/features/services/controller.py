@@ -15,9 +15,11 @@ import trio
 
 from store import Store
 from weave.addresses import IPAddress
+from weave.api import codes
 from weave.api.address_request import AddressRequest
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict
+from weave.api.legacy_text import read_errors
 from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec, conflict_lines
@@ -174,7 +176,7 @@ class Services:
             containers_changed=self.containers_changed,
             prepare_container=self.prepare,
             metrics=self._metrics,
-            warnings=self._warnings,
+            warnings=read_errors(codes.SERVICE_FAULT, self._warnings),
             explain=self._explain,
             findings=lambda: findings.service_findings(self.reports()),
             virtual_servers=lambda: findings.virtual_servers(self.reports()),

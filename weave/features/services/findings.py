@@ -4,11 +4,12 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
 from weave.addresses import IPAddress, ip_address, ip_interface
-from weave.api.check import FindingReport, finding
+from weave.api import codes
+from weave.api.check import FindingReport, as_step
 from weave.api.report import EndpointReport
 from weave.api.services import BackendReport, ServiceReport, member_labels, parse_port
 from weave.api.text.hosts import EXPOSE
-from weave.api.trace import BROKEN, WARNING, StepReport, step
+from weave.api.trace import BROKEN, StepReport
 from weave.api.virtual_servers import VirtualServer
 
 START_S = 30.0
@@ -46,17 +47,11 @@ def explain(
         if not healthy:
             rows = [row for row in service["Backends"] if ip_address(row["Address"]).version == destination.version]
             found = _down({**service, "Backends": rows}) if rows else _empty(service)
-            yield step("service", BROKEN, found["Cause"], found["Remedy"], seen=found["Seen"])
+            yield as_step({**found, "State": BROKEN})
         elif client is None or (client["ContainerID"] == EXPOSE and str(destination) not in service["Addresses"]):
             continue  # a host DNATs an external IP to the backends of all subnets
         elif client["Peer"] in outdated:
-            yield step(
-                "service",
-                BROKEN,
-                f"the weave version on {client['NickName']} has no services, so its "
-                f"containers cannot use the service {name}",
-                f"upgrade weave on {client['NickName']}",
-            )
+            yield codes.SERVICES_UNSUPPORTED.step(peer=client["NickName"], service=name)
         else:
             yield from _other_subnet(service, client, healthy)
 
@@ -68,14 +63,10 @@ def _other_subnet(
     subnets = [ip_interface(text).network for text in client["Addresses"]]
     served = [subnet for subnet in subnets if any(ip_address(text) in subnet for text in service["Addresses"])]
     if not any(address in subnet for subnet in served for address in healthy):
-        yield step(
-            "service",
-            BROKEN,
-            f"the service {service['Name']} has no "
-            f"{'healthy backend' if served else 'service IP'} in the client's subnet "
-            f"({', '.join(map(str, subnets))}), and subnets are isolated",
-            "attach the client to the subnet of the backends, or add backends and a service IP "
-            "(`--address net:SUBNET`) in the client's subnet",
+        yield codes.SERVICE_IN_OTHER_SUBNET.step(
+            service=service["Name"],
+            missing="healthy backend" if served else "service IP",
+            subnets=", ".join(map(str, subnets)),
         )
 
 
@@ -102,34 +93,18 @@ def service_findings(services: Iterable[ServiceReport]) -> Iterator[FindingRepor
 def _empty(service: ServiceReport) -> FindingReport:
     members = service["Of"]
     selector = f"named {members}" if member_labels(members) is None else f"labelled {members.removeprefix('label:')}"
-    return finding(
-        WARNING,
-        "service",
-        "",
-        f"the service {service['Name']} has no backends, so it refuses connections",
-        f"start containers {selector}, or remove the service: `weave service rm {service['Name']}`",
-    )
+    return codes.SERVICE_EMPTY.finding(service=service["Name"], selector=selector)
 
 
 def _down(service: ServiceReport) -> FindingReport:
     if any(row["State"] == "draining" for row in service["Backends"]):
-        return finding(
-            WARNING,
-            "service",
-            "",
-            f"all healthy backends of the service {service['Name']} are draining, so it refuses new connections",
-            "start another backend, or run `weave service drain --undo "
-            f"{service['Name']} CONTAINER`; on a drained host, run `weave drain --undo`",
-        )
+        return codes.SERVICE_DRAINING.finding(service=service["Name"])
     reasons = Counter(map(_reason, service["Backends"]))
-    return finding(
-        BROKEN,
-        "service",
-        "",
-        f"the service {service['Name']} has no healthy backend, so it refuses connections",
-        "check the backends that `weave service ls` lists; if they work, correct the ports "
-        "or --check with `weave service add`",
-        seen=", ".join(f"{reason} ({count} backend{'s' * (count > 1)})" for reason, count in sorted(reasons.items())),
+    return codes.SERVICE_DOWN.finding(
+        service=service["Name"],
+        evidence=", ".join(
+            (f"{reason} ({count} backend{'s' * (count > 1)})" for reason, count in sorted(reasons.items()))
+        ),
     )
 
 

@@ -18,7 +18,9 @@ from math import ceil, inf
 import trio
 
 from weave.addresses import IPAddress
+from weave.api import codes
 from weave.api.errors import Conflict
+from weave.api.legacy_text import read_errors
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.vip import IN_USE, VipReport, invalid_vip, ownerless_warnings
 from weave.config.settings import Settings
@@ -105,7 +107,7 @@ class VipController:
             channels={CHANNEL: self._receive},
             messages={CHANNEL: rpc.message},
             peers_changed=lambda _reachable: self._election.trigger(),
-            warnings=self._warnings,
+            warnings=read_errors(codes.VIP_FAULT, self._warnings),
             metrics=self._metrics,
             explain=lambda client, address: () if client else explain_ownerless(self.reports(), address),
             refused=lambda: rpc.refused + Counter({"malformed outside address": self._claims.refused}),

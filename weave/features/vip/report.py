@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Iterator, Mapping
 
 from weave.addresses import IPAddress
-from weave.api.trace import BROKEN, StepReport, step
+from weave.api import codes
+from weave.api.trace import StepReport
 from weave.api.vip import ANY_OWNER, CandidateReport, OwnerPolicy, VipReport, host_reasons
 from weave.features.vip.election import BY_BGP, Claim, candidates, claimant_of, owner_of
 from weave.names import PeerName
@@ -70,9 +71,4 @@ def explain_ownerless(reports: Iterable[VipReport], address: IPAddress) -> Itera
             host["State"] not in ("holds", "by BGP") for host in report["Hosts"]
         ):
             reasons = dict.fromkeys(host["Reason"] or host["State"] for host in report["Hosts"])
-            yield step(
-                "vip",
-                BROKEN,
-                f"no host owns the VIP {address} ({'; '.join(reasons)})",
-                "remove that cause, or choose another address",
-            )
+            yield codes.VIP_OWNERLESS.step(address=address, reasons="; ".join(reasons))

@@ -11,6 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.component_warnings import warning_texts
 from weave.addresses import IPAddress
 from weave.config.bgp import ConfiguredRouter
 from weave.errors import EnvironmentFailure
@@ -140,7 +141,7 @@ async def test_only_a_session_that_is_down_for_long_causes_a_warning(
 
 
 def warnings(speaker: BgpSpeaker) -> Sequence[str]:
-    return [*speaker.component.warnings()]
+    return warning_texts(speaker.component)
 
 
 async def test_unexposed_host_reports_why_it_announces_nothing(nursery: trio.Nursery, mock_clock: MockClock) -> None:

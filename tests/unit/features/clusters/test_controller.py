@@ -12,6 +12,7 @@ import trio
 
 from store import MemoryStore
 from tests.unit.api.fake import report
+from tests.unit.component_warnings import warning_texts
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
 from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
@@ -114,7 +115,7 @@ class Host:
         return {row["Name"]: row["State"] for row in self.clusters.reports()}
 
     def warnings(self) -> str:
-        return "\n".join(self.clusters.component.warnings())
+        return "\n".join(warning_texts(self.clusters.component))
 
 
 @asynccontextmanager

@@ -5,6 +5,7 @@ from ipaddress import ip_address, ip_network
 from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.host import ME, FakeMesh
 from weave.features.docker.networks import DockerNetwork, Networks, encode_network
 from weave.mesh.gossip.entries import ChannelChange
@@ -56,7 +57,7 @@ async def test_the_subnet_of_most_hosts_counts_and_a_disagreement_is_known(autoj
     await networks.put("a", DockerNetwork("shop", (FRONT,)))
     networks.entries_changed([entry(owner, "shop", ELSEWHERE) for owner in OTHERS])
     assert networks.subnets("shop") == (ELSEWHERE, FRONT)
-    [warning] = networks.component.warnings()
+    [warning] = warning_texts(networks.component)
     assert f"its subnet is {FRONT} on this host, but {ELSEWHERE} on other hosts" in warning
     assert networks.network_of(ip_address("10.40.1.9")) == networks.network_of(ip_address("10.40.3.9")) == "shop"
     networks.entries_changed([ChannelChange(owner, b"id", None) for owner in OTHERS])
@@ -90,7 +91,7 @@ async def test_a_service_with_another_configuration_on_another_host_is_reported(
     await networks.put("a", DockerNetwork("app_default", (FRONT,), services=(("db", "1"), ("web", "2"))))
     remote = DockerNetwork("app_default", (FRONT,), services=(("cache", "3"), ("db", "4"), ("web", "2")))
     networks.entries_changed([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
-    [warning] = networks.component.warnings()
+    [warning] = warning_texts(networks.component)
     assert f"app_default is shared with {OTHERS[0]}, which runs db with a different configuration" in warning
 
 

@@ -8,6 +8,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from tests.unit.component_warnings import warning_texts
 from tests.unit.features.clusters.test_controller import EAST, WEST
 from tests.unit.features.exports.sites import HTTP, NAME, Site, running
 from tests.unit.mesh.loopback import until
@@ -207,7 +208,7 @@ async def test_an_export_over_a_limit_fails_with_the_reason():
         await until(
             lambda: west.conditions().get("Ready") == west.conditions(name="large").get("Ready") == "False/Failed"
         )
-        large, web = west.exports.component.warnings()
+        large, web = warning_texts(west.exports.component)
         assert "shop/large: its ports, labels, annotations and backends on this host exceed" in large
         assert "shop/web: the ports should be a list of up to 32 items" in web
 

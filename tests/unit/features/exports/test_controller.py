@@ -5,6 +5,7 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 
+from tests.unit.component_warnings import warning_texts
 from tests.unit.dns.support import make_query, rcode, read
 from tests.unit.features.clusters.test_controller import EAST, WEST
 from tests.unit.features.exports.sites import NAME, Router, running
@@ -157,10 +158,12 @@ async def test_imports_over_the_limit_are_reported_and_take_the_place_of_removed
         await sync(east, "web")
         await until(west.backends)
         await sync(east, "db", "web")
-        await until(lambda: "1 services, such as shop/db, do not work" in "".join(west.exports.component.warnings()))
+        await until(
+            lambda: "1 services, such as shop/db, do not work" in "".join(warning_texts(west.exports.component))
+        )
         assert west.backends()
         await sync(east, "db")
-        await until(lambda: west.backends("shop/db") and not list(west.exports.component.warnings()))
+        await until(lambda: west.backends("shop/db") and not warning_texts(west.exports.component))
 
 
 async def test_a_restarted_router_exports_without_the_agent_and_cleans_up_without_a_cluster_name():

@@ -8,6 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.component_warnings import warning_texts
 from weave.addresses import IPAddress, parse_interface
 from weave.api.errors import Conflict
 from weave.cni.errors import CniError, Code
@@ -127,12 +128,14 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
     with pytest.raises(CniError, match="net2 in network lan"):
         await again.remove("c1", owner="eth0")
     assert [record.extra.interface for record in again.records()] == ["net2"], "net1 was tried too"
-    assert "cannot remove an interface of container c1: net2 in network lan" in next(iter(again.component.warnings()))
+    assert "cannot remove an interface of container c1: net2 in network lan" in next(
+        iter(warning_texts(again.component))
+    )
     host.plugin.fails = set()
     await again.remove("c1", owner="eth0")
     await again.remove("c1", owner="eth0")
     assert host.plugin.calls[-2:] == ["DEL net1", "DEL net2"]
-    assert not list(again.component.warnings())
+    assert not warning_texts(again.component)
 
 
 async def test_a_container_that_started_again_gets_its_interface_again(

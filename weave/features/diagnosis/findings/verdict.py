@@ -31,7 +31,7 @@ def merge_findings(findings: Iterable[FindingReport]) -> list[FindingReport]:
     hosts: dict[tuple[str, ...], dict[str, None]] = {}
     first: dict[tuple[str, ...], FindingReport] = {}
     for item in _links_once([item for item in found if not _is_explained(item, found)]):
-        key = (item["Code"], item["State"], item["Subject"], item["Text"], item["Other"])
+        key = (item["State"], item["Subject"], item["Text"], item["Other"])
         first.setdefault(key, item)
         hosts.setdefault(key, {})[item["Host"]] = None
     merged = [item if len(hosts[key]) == 1 else _merge_hosts(item, list(hosts[key])) for key, item in first.items()]

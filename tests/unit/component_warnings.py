@@ -1,0 +1,8 @@
+"""Read the warnings of a component in tests."""
+
+from weave.controllers.component import Component
+
+
+def warning_texts(component: Component) -> list[str]:
+    """Return the warnings of a component as `weave status` shows them."""
+    return [warning if isinstance(warning, str) else warning["Text"] for warning in component.warnings()]
