@@ -12,6 +12,7 @@ OTHER_DIRECTORIES := tests/unit tests/sim tests/store_faults tests/fuzz tests/co
 BY_GROUP := --dist loadgroup --no-loadscope-reorder
 # Collecting all tests would take longer than most of these tests.
 TIMING_TESTS = $(shell grep -rl --include='test_*.py' mark.timing tests | sort)
+COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
 DOCKER_VERSIONS ?= installed 26 28
 DOCKER_TESTS ?= tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
 # Also noble, with a debootstrap that knows it: make test-install SUITES=noble MIRROR=http://archive.ubuntu.com/ubuntu
@@ -19,7 +20,7 @@ SUITES ?= bookworm trixie
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
-.PHONY: help setup setup-check demo check test test-labs test-background test-without-labs test-fast test-compat test-sanitizers bytecode test-bytecode test-system test-vm test-docker test-chart test-kubernetes manifests test-fresh test-install wheel deb format lint lint-fast lint-web bench fuzz cni image clean lock
+.PHONY: help setup setup-check demo check test test-labs test-background test-without-labs test-fast coverage test-compat test-sanitizers bytecode test-bytecode test-system test-vm test-docker test-chart test-kubernetes manifests test-fresh test-install wheel deb format lint lint-fast lint-web bench fuzz cni image clean lock
 
 help:            ## show this list
 	@grep -hE '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t18
@@ -61,6 +62,15 @@ test-background: setup
 
 test-without-labs: setup
 	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "not timing" -n 2 --dist worksteal
+
+# Measuring slows a process down and imports modules, so the tests of durations and of imports are left out. Rootless labs
+# write their data as another user.
+coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the processes that they start (needs root)
+	@$(PY) -m compileall -q -j 0 weave store
+	@rm -rf build/coverage && mkdir -p build && mkdir -m 1777 build/coverage
+	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "not (timing or compat)" \
+		--deselect tests/unit/cli/test_startup.py --timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \
+	$(PY) scripts/coverage/report.py && exit $$status
 
 test-compat: setup  ## Compose, host firewalls, CNI conformance, rolling upgrades (needs root, and 5 minutes)
 	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not timing" -n 3 $(BY_GROUP)
