@@ -1,6 +1,7 @@
 """Prometheus metrics on port 6782 of every host, reachable only from that host."""
 
 from collections.abc import Mapping
+from pathlib import Path
 
 from tests.lab.world import LAB, World
 from tests.scripts import read_script
@@ -39,6 +40,15 @@ def test_metrics_are_present_and_correct(shared: World) -> None:
         lambda count: count == 0,
         "names of containers that are gone are counted",
     )
+
+
+def test_the_reference_documents_every_metric_of_a_running_router(shared: World) -> None:
+    reference = (Path(__file__).parents[3] / "docs" / "reference.md").read_text()
+    lines = shared.python("h1", GET, "/metrics").splitlines()
+    names = {line.split()[2] for line in lines if line.startswith("# TYPE weave_")}
+    dns_counters = {name for name in names if name.startswith("weave_dns_") and name.endswith("_total")}  # one row
+    assert "weave_reconcile_failing" in names
+    assert sorted(name for name in names - dns_counters if f"`{name}`" not in reference) == []
 
 
 def test_counters_are_monotonic(shared: World) -> None:

@@ -20,7 +20,6 @@ DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 FENCE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
-METRIC = re.compile(r'(?:Sample|Distribution|_gauge|_counter)\(\s*"(weave_\w+)"')
 INHERITED = {"--help"}
 
 
@@ -101,13 +100,6 @@ def test_reference_documents_every_api_operation(operation: object) -> None:
 @pytest.mark.parametrize("reason", Reason, ids=lambda reason: reason.name.lower())
 def test_reference_documents_every_error_reason(reason: Reason) -> None:
     assert f"| `{reason.name.lower()}` | {reason.sentence} |" in REFERENCE
-
-
-def test_reference_documents_every_metric() -> None:
-    sources = [*(ROOT / "weave" / "api").glob("*.py"), ROOT / "weave" / "router" / "metrics.py"]
-    named = {name for source in sources for name in METRIC.findall(source.read_text(encoding="utf-8"))}
-    assert len(named) > 20
-    assert sorted(name for name in named if f"`{name}`" not in REFERENCE) == []
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
