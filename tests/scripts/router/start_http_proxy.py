@@ -1,4 +1,7 @@
-"""Start the HTTP proxy, and print its root directory and status. Argument: the proxy's directory."""
+"""Start the HTTP proxy, and print its root directory and status. Argument: the proxy's directory.
+
+The steering rules are left out, because recent kernels forbid them in a user namespace.
+"""
 
 import os
 import pathlib

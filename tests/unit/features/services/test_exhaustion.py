@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from tests.unit.descriptors import free_descriptors
 from weave.addresses import parse_address, parse_interface
@@ -26,9 +27,8 @@ async def succeed(*_: object) -> str:
     return ""
 
 
-@pytest.mark.usefixtures("autojump_clock")
 async def test_a_backend_stays_up_while_its_health_check_cannot_run(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     backends = local_backends.LocalBackends()
     backends.select(["shop"], {"shop": SHOP}, [WEB], lambda _: ["web"])

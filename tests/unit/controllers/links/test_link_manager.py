@@ -1,0 +1,325 @@
+"""The link manager programs a fake datapath from gossip, on a mock clock."""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from weave.addresses import ip_address, mac_bytes, parse_interface
+from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
+from weave.config.settings import parse_settings
+from weave.controllers.containers.endpoints import encode_endpoint
+from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S
+from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, STARTING_S, LinkManager
+from weave.controllers.links.linked_peers import LinkedPeers
+from weave.controllers.links.multicast import Multicast
+from weave.controllers.links.underlay import Ability
+from weave.errors import EnvironmentFailure
+from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.identity import Identity
+from weave.mesh.views import PeerView
+from weave.names import PeerName
+from weave.net import Endpoint, Remote
+from weave.net.limits import MTU_RAISE_S
+from weave.net.sleeve.control.client import PreviousConfig
+
+ME = PeerName("02:00:00:00:00:01")
+IDENTITY = Identity.from_seed(bytes(32)).public
+H2 = IDENTITY.name
+H2_ADDRESS = ip_address("192.0.2.2")
+WEB = Endpoint("02:00:00:00:01:01", (parse_interface("10.32.0.2/12"),), "web", "ethwe", H2)
+ANNOUNCEMENT = ChannelChange(H2, *encode_endpoint(WEB))
+SETTLE_S = 0.5
+
+
+class FakeMesh:
+    """A mesh service and its core."""
+
+    inter_cluster = None
+
+    def __init__(self) -> None:
+        self.core = self
+        self.views: list[PeerView] = []
+        self.advertised: tuple[str, ...] = ()
+
+    def peers(self) -> list[PeerView]:
+        return self.views
+
+    def reachable(self) -> frozenset[PeerName]:
+        return frozenset({ME, *(view.name for view in self.views if view.reachable)})
+
+    def is_reachable(self, peer: PeerName) -> bool:
+        return peer in self.reachable()
+
+    def connections(self) -> list[object]:
+        return []
+
+    def identity_of(self, peer: PeerName) -> bytes:
+        return IDENTITY.encode()
+
+    def addresses(self) -> tuple[str, ...]:
+        return self.advertised
+
+    def advertise(self, addresses: Sequence[str]) -> None:
+        self.advertised = tuple(addresses)
+
+
+class FakeDatapath:
+    carries = 1450
+    least_mtu = 1280
+    device_error = None
+
+    def __init__(self) -> None:
+        self.mtu = 1450
+        self.underlay = (ip_address("192.0.2.1"),)
+        self.inherited: dict[object, list[Endpoint]] = {}
+        self.remotes: list[Remote] = []
+        self.endpoints: list[Endpoint] = []
+        self.accepted: frozenset[object] = frozenset()
+        self.error: str | None = None
+        self.passes = 0
+
+    def adopted(self) -> dict[object, list[Endpoint]]:
+        return self.inherited
+
+    def adopted_sleeve(self) -> list[Endpoint]:
+        return []
+
+    def underlay_addresses(self, seen: object) -> tuple[object, ...]:
+        return self.underlay
+
+    async def set_remotes(self, remotes: Sequence[Remote], accepted: frozenset[object]) -> None:
+        if self.error is not None:
+            raise EnvironmentFailure(self.error)
+        self.remotes = list(remotes)
+        self.accepted = accepted
+
+    async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
+        self.endpoints = list(endpoints)
+        self.passes += 1
+
+    async def set_mtu(self, mtu: int) -> None:
+        self.mtu = mtu
+
+    async def set_receivers(self, receivers: object) -> None:
+        pass
+
+    async def reconcile(self, *, listing: bool, entries: bool) -> None:
+        pass
+
+    async def wait_for_drift(self) -> None:
+        await trio.sleep_forever()
+
+    members_changed = wait_for_drift
+
+
+class FakeSleeve:
+    def __init__(self) -> None:
+        self.statuses: dict[str, object] = {}
+        self.peers: list = []
+        self.macs: dict[bytes, str] = {}
+
+    async def find(self) -> PreviousConfig:
+        return PreviousConfig()
+
+    async def take_over(self) -> None:
+        pass
+
+    def configure(self, peers: list, macs: dict[bytes, str]) -> None:
+        self.peers = peers
+        self.macs = macs
+
+
+class FakeProber:
+    def __init__(self) -> None:
+        self.failures: dict[PeerName, str] = {}
+        self.probed: set[PeerName] = set()
+
+    def broken(self) -> dict[PeerName, str]:
+        return self.failures
+
+    def mark_broken(self, peers: object) -> None:
+        pass
+
+    def set_paths(self, paths: dict[PeerName, object], mtu: int) -> None:
+        self.probed = set(paths)
+
+
+class Host:
+    def __init__(self, *options: str) -> None:
+        self.mesh = FakeMesh()
+        self.datapath = FakeDatapath()
+        self.sleeve = FakeSleeve()
+        self.prober = FakeProber()
+        self.manager = LinkManager(
+            parse_settings(options, {}),
+            LinkedPeers(self.mesh),
+            self.datapath,
+            self.sleeve,
+            Ability(sleeve=True),
+            Multicast(ME, self.mesh, self.datapath),
+            self.prober,
+        )
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator["Host"]:
+        async with trio.open_nursery() as nursery:
+            for task in self.manager.component.tasks:
+                await nursery.start(task)
+            await trio.sleep(SETTLE_S)
+            yield self
+            nursery.cancel_scope.cancel()
+
+    async def set_peers(self, *views: PeerView) -> None:
+        self.mesh.views = list(views)
+        self.manager.peers_changed()
+        await trio.sleep(SETTLE_S)
+
+    async def receive(self, *changes: ChannelChange) -> None:
+        self.manager.endpoints_changed(changes)
+        await trio.sleep(SETTLE_S)
+
+    @property
+    def modes(self) -> list[str]:
+        return [link.mode for link in self.manager.shown_links()]
+
+
+def h2(**features: object) -> PeerView:
+    capabilities = {"sleeve": True, "proves": True, **features}
+    return PeerView(H2, "h2", 2, "3.0", False, True, 6783, 1, 1, (str(H2_ADDRESS),), (), capabilities, ())
+
+
+async def test_an_endpoint_is_programmed_until_it_is_withdrawn(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2())
+        await host.receive(ANNOUNCEMENT)
+        assert (host.datapath.remotes, host.datapath.endpoints) == ([Remote(H2, H2_ADDRESS)], [WEB])
+        await host.receive(replace(ANNOUNCEMENT, value=None))
+        assert host.datapath.endpoints == []
+
+
+async def test_a_burst_of_gossip_is_one_pass(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        before = host.datapath.passes
+        for _ in range(10):
+            host.manager.endpoints_changed([ANNOUNCEMENT])
+            await trio.sleep(0.001)
+        await trio.sleep(SETTLE_S)
+        assert host.datapath.passes == before + 1
+
+
+async def test_malformed_gossip_is_refused_and_the_link_stays(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(replace(h2(pp="not a port"), addresses=("not an address", str(H2_ADDRESS))))
+        await host.receive(ANNOUNCEMENT, replace(ANNOUNCEMENT, value=b"\xc1"))
+        assert host.manager.refused["bad endpoint"] == 1
+        assert (host.datapath.remotes, host.datapath.endpoints) == ([Remote(H2, H2_ADDRESS)], [WEB])
+
+
+async def test_an_unreachable_peer_keeps_its_entries_but_has_no_living_endpoints(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.receive(ANNOUNCEMENT)
+        await host.set_peers(replace(h2(), reachable=False))
+        assert (host.datapath.endpoints, host.manager.living_endpoints()) == ([WEB], [])
+
+
+@pytest.mark.parametrize(
+    ("has_sleeve", "mode", "remotes"), [(True, MODE_SLEEVE, [Remote(H2, None)]), (False, MODE_NONE, [])]
+)
+async def test_an_untrusted_peer_gets_no_plain_vxlan(
+    autojump_clock: MockClock, has_sleeve: bool, mode: str, remotes: list[Remote]
+) -> None:
+    async with Host("--password=secret").running() as host:
+        await host.set_peers(h2(encrypted=True, sleeve=has_sleeve))
+        await host.receive(ANNOUNCEMENT)
+        assert (host.modes, host.datapath.remotes) == ([mode], remotes)
+        assert host.sleeve.macs == ({mac_bytes(WEB.mac): H2} if has_sleeve else {})
+
+
+async def test_a_link_uses_the_sleeve_while_its_vxlan_probes_fail(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        host.prober.failures[H2] = "no answer"
+        await host.set_peers(h2())
+        assert (host.modes, host.prober.probed, host.datapath.accepted) == ([MODE_SLEEVE], {H2}, {H2_ADDRESS})
+        host.prober.failures.clear()
+        await host.set_peers(h2())
+        assert (host.modes, host.sleeve.peers) == ([MODE_VXLAN], [])
+
+
+async def test_a_new_link_is_starting_for_a_few_seconds(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2())
+        assert host.manager.starting() == {H2}
+        await trio.sleep(STARTING_S)
+        assert host.manager.starting() == frozenset()
+
+
+async def test_a_relay_request_opens_a_standby_session(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        host.manager.stand_by(H2)
+        await host.set_peers(h2())
+        assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
+
+
+async def test_the_mtu_is_lowered_at_once_and_raised_after_a_delay(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2(mtu=1300))
+        await host.set_peers()
+        assert host.datapath.mtu == 1300
+        await trio.sleep(MTU_RAISE_S + 1)
+        assert host.datapath.mtu == 1450
+
+
+async def test_a_failed_pass_is_reported_and_retried(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        host.datapath.error = "the kernel is short of memory"
+        await host.set_peers(h2())
+        await trio.sleep(60)
+        assert host.manager.failure == "the kernel is short of memory"
+        host.datapath.error = None
+        await trio.sleep(MAX_BACKOFF_S + 1)
+        assert (host.manager.failure, host.datapath.remotes) == (None, [Remote(H2, H2_ADDRESS)])
+
+
+async def test_a_changed_underlay_address_is_advertised_after_the_resync(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        assert host.mesh.advertised == ("192.0.2.1",)
+        host.datapath.underlay = (ip_address("192.0.2.9"),)
+        await trio.sleep(DRIFT_RESYNC_S + 2)
+        assert host.mesh.advertised == ("192.0.2.9",)
+
+
+def restarted(*options: str) -> Host:
+    host = Host(*options)
+    host.datapath.inherited = {H2_ADDRESS: [WEB]}
+    return host
+
+
+@pytest.mark.parametrize(("peers", "kept_s"), [([], EXPIRY_S), ([h2()], ANNOUNCE_S)], ids=["peer down", "peer up"])
+async def test_inherited_entries_stay_until_they_expire(
+    autojump_clock: MockClock, peers: list[PeerView], kept_s: float
+) -> None:
+    async with restarted().running() as host:
+        await host.set_peers(*peers)
+        await trio.sleep(kept_s - 2)
+        assert [endpoint.mac for endpoint in host.datapath.endpoints] == [WEB.mac]
+        await trio.sleep(4)
+        assert host.datapath.endpoints == []
+
+
+async def test_inherited_plain_vxlan_is_removed_after_a_restart_with_a_password(autojump_clock: MockClock) -> None:
+    async with restarted("--password=secret").running() as host:
+        await host.set_peers()
+        assert host.datapath.passes
+        assert (host.datapath.remotes, host.datapath.endpoints) == ([], [])
+
+
+async def test_remove_unknown_drops_inherited_entries_at_once(autojump_clock: MockClock) -> None:
+    async with restarted().running() as host:
+        await host.set_peers()
+        assert host.datapath.remotes
+        await host.manager.remove_unknown()
+        assert (host.datapath.remotes, host.datapath.endpoints) == ([], [])
