@@ -1,4 +1,7 @@
-"""Open 30 streams, read the name of a lost backend from input, and print the broken streams. Argument: the VIP."""
+"""Open 30 streams, read the name of a lost backend from input, and print the broken streams. Argument: the VIP.
+
+A few streams may be cut, because a change of the backends can map them to another backend.
+"""
 
 import collections
 import socket
