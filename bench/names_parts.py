@@ -20,16 +20,16 @@ import trio
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
 from weave.npc.kernel.netlink import Kernel
 from weave.npc.policy.model import (
-    Action,
     BlockPeer,
-    Cluster,
     ClusterPolicy,
+    ClusterSnapshot,
     DomainPeer,
     Key,
     Namespace,
     Pod,
     Selector,
     Tier,
+    TierAction,
     TierRule,
 )
 from weave.npc.ruleset.compiler import Compiler, LocalPods
@@ -93,11 +93,11 @@ async def load(names: int) -> None:
     wanted = [f"n{number}.example.org" for number in range(names)]
     pod = Pod("default", "web", {}, (ip_address("10.32.0.1"),))
     rules = (
-        TierRule("names", Action.ACCEPT, (DomainPeer(tuple(sorted(wanted))),), None),
-        TierRule("rest", Action.DENY, (BlockPeer(ip_network("0.0.0.0/0")),), None),
+        TierRule("names", TierAction.ACCEPT, (DomainPeer(tuple(sorted(wanted))),), None),
+        TierRule("rest", TierAction.DENY, (BlockPeer(ip_network("0.0.0.0/0")),), None),
     )
     everything = Selector()
-    cluster = Cluster(
+    cluster = ClusterSnapshot(
         {Key("default", "web"): pod},
         {"default": Namespace("default", {})},
         cluster_policies={"names": ClusterPolicy("names", Tier.ADMIN, 1, everything, everything, (), rules)},

@@ -24,7 +24,7 @@ from weave.npc.kernel.netlink import Kernel
 from weave.npc.main import tune_gc
 from weave.npc.policy.model import (
     BlockPeer,
-    Cluster,
+    ClusterSnapshot,
     Key,
     Namespace,
     NetworkPolicy,
@@ -49,7 +49,7 @@ def selector(**labels: str) -> Selector:
     return Selector(tuple(Requirement(key, Operator.IN, frozenset([labels[key]])) for key in sorted(labels)))
 
 
-def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[Cluster, LocalPods]:
+def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[ClusterSnapshot, LocalPods]:
     """Return a cluster in which every policy governs a pod of this host: the most that a host can have to enforce.
 
     `here` are containers that really exist; each is a pod of another namespace, governed as the others are.
@@ -74,7 +74,7 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
         Key(space, f"policy-{app}"): _policy(space, app) for space in spaces for app in range(POLICIES_PER_NAMESPACE)
     }
     namespaces = {space: Namespace(space, {"team": f"team-{number % 10}"}) for number, space in enumerate(spaces)}
-    return Cluster(found, namespaces, {}, dict(list(made.items())[:policies])), LocalPods(local)
+    return ClusterSnapshot(found, namespaces, {}, dict(list(made.items())[:policies])), LocalPods(local)
 
 
 def _policy(space: str, app: int) -> NetworkPolicy:
@@ -93,7 +93,7 @@ def _policy(space: str, app: int) -> NetworkPolicy:
 class Host:
     """The compiler and the enforcer with their latest input."""
 
-    cluster: Cluster
+    cluster: ClusterSnapshot
     local: LocalPods
     enforcer: Enforcer
     compiler: Compiler = field(default_factory=Compiler)

@@ -14,7 +14,7 @@ from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median
 
 if TYPE_CHECKING:
-    from weave.npc.policy.model import Cluster
+    from weave.npc.policy.model import ClusterSnapshot
 
 NAME = "policy-try"
 MEASURED = "20,000 recorded flows, 500 pods, 100 policies: processor time of a preview; size of the record"
@@ -54,10 +54,10 @@ def measure(given: argparse.Namespace) -> Result:
     flows = _flows(given, pods)
     owners = {ip_address(_address(number)): f"{number:064x}" for number in range(given.pods)}
 
-    def preview(change: "Cluster") -> float:
+    def preview(change: "ClusterSnapshot") -> float:
         after = with_policies(before, replace(before, policies={**before.policies, **change.policies}))
         start = time.process_time()
-        assert replay(before, after, flows, owners).cuts
+        assert replay(before, after, flows, owners).newly_denied
         return time.process_time() - start
 
     times = interleaved({name: partial(preview, change) for name, change in changes.items()}, given.rounds)

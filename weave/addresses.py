@@ -120,10 +120,10 @@ def host_of(address: str) -> IPAddress | None:
     """Return the address part of `192.0.2.1:6783` or `[2001:db8::1]:6783`; None if it is not a literal address."""
     host = address.rpartition(":")[0] if address.count(":") == 1 else address.partition("]")[0].lstrip("[")
     try:
-        found = ip_address(host.partition("%")[0])
+        parsed = ip_address(host.partition("%")[0])
     except ValueError:
         return None
-    return getattr(found, "ipv4_mapped", None) or found
+    return getattr(parsed, "ipv4_mapped", None) or parsed
 
 
 def is_within(inner: IPNetwork, outer: IPNetwork) -> bool:

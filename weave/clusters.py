@@ -59,7 +59,8 @@ def free_range(wanted: IPNetwork, network: IPNetwork, taken: Sequence[IPNetwork]
     longest = max(shortest, network.max_prefixlen - (MIN_FREE_ADDRESSES - 1).bit_length())
     used = sorted((int(range_[0]), int(range_[-1])) for range_ in taken if range_.version == network.version)
     for prefix in range(shortest, min(longest, network.max_prefixlen) + 1):
-        start, size = int(network[0]), 1 << (network.max_prefixlen - prefix)
+        start = int(network[0])
+        size = 1 << (network.max_prefixlen - prefix)
         for first, last in used:
             if first < start + size and last >= start:
                 start = (last // size + 1) * size

@@ -76,7 +76,8 @@ def _valid_labels(value: object) -> Labels | None:
 
 def pod_of(labels: Labels) -> tuple[str, str] | None:
     """Return the namespace and name of a container's pod; None if the container's labels name no pod."""
-    namespace, name = labels.get(POD_NAMESPACE), labels.get(POD_NAME)
+    namespace = labels.get(POD_NAMESPACE)
+    name = labels.get(POD_NAME)
     return (namespace, name) if namespace and name else None
 
 

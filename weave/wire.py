@@ -64,9 +64,9 @@ def _check_plain(value: object, depth: int) -> None:
         raise WireError(f"invalid message: it contains a {type(value).__name__}, an unsupported type")
     if depth == 0 and value:  # an empty list or map may be the innermost value
         raise WireError(f"message is nested deeper than {MAX_DEPTH} levels")
-    for item in items:
-        if type(item) not in _SCALARS:
-            _check_plain(item, depth - 1)
+    for element in items:
+        if type(element) not in _SCALARS:
+            _check_plain(element, depth - 1)
 
 
 def expect_int(value: object, what: str, low: int = 0, high: int = (1 << 63) - 1) -> int:

@@ -200,7 +200,7 @@ def test_the_programs_do_not_use_disabled_features():
             settings.expect_npc,
             options.names.has_stub_zone,
             options.has_networks,
-            options.external.all_ranges,
+            options.external_pools.all_ranges,
         )
     )
     assert parse_controller_options(pod_of(render({}))["containers"][-1]["command"][1:], {}).http_proxy == "off"
@@ -223,8 +223,8 @@ def test_values_become_the_options_of_the_programs():
         }
     )
     assert (options.range, settings.mtu, options.network_namespaces) == ("10.48.0.0/16,fd00:a::/64", 1400, ("*",))
-    assert (sorted(options.external.pools), options.external.takes_all) == (["inner", "public"], False)
-    assert options.extra[-4:] == (
+    assert (sorted(options.external_pools.pools), options.external_pools.takes_all) == (["inner", "public"], False)
+    assert options.extra_arguments[-4:] == (
         "--bgp=192.0.2.1,as=4200000000,port=1179",
         "--bgp-as=4200000001",
         "--resolv-conf",
@@ -289,7 +289,7 @@ def test_ascending_external_ranges_are_accepted():
         "2001:db8:1::/120",
     ]
     options, _ = router_of({"loadBalancer": {**ON, "ranges": ranges}})
-    assert len(options.external.ranges.parts) == len(ranges)
+    assert len(options.external_pools.ranges.parts) == len(ranges)
 
 
 def test_a_large_number_is_not_written_with_an_exponent():

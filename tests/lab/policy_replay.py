@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from tests.unit.npc.random_clusters import clusters
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions
 from weave.npc.kernel.netlink import Kernel
-from weave.npc.policy.model import Cluster
+from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.model import PolicyRuleset
 
@@ -51,7 +51,7 @@ async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
 
 @settings(max_examples=8, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(clusters(), min_size=2, max_size=4))
-def check(worlds: list[Cluster]) -> None:
+def check(worlds: list[ClusterSnapshot]) -> None:
     compiler = Compiler()
     rulesets = [
         compiler.compile(cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items()}))

@@ -79,8 +79,15 @@ class Client:
         timeout_s: float = DEFAULT_TIMEOUT_S,
     ) -> HttpResponse:
         """Send a request and return the response, even an HTTP error; raise `Unreachable` if no router responds."""
-        payload = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
-        content_type = None if body is None else _BYTES if isinstance(body, bytes) else "application/json"
+        if body is None:
+            payload = b""
+            content_type = None
+        elif isinstance(body, bytes):
+            payload = body
+            content_type = _BYTES
+        else:
+            payload = json.dumps(body).encode()
+            content_type = "application/json"
         path = request_path(*words, query=query)
         data = encode_request(method, path, accept=accept, content_type=content_type, body=payload)
         return exchange(self.socket_path, data, timeout_s)
@@ -186,5 +193,5 @@ def refusal_in(answer: HttpResponse) -> Refused | None:
 
 
 def _refused(answer: HttpResponse) -> Refused:
-    sentence = answer.text.strip().partition("\n")[0][:200] or "no reason given"
-    return refusal_in(answer) or Refused(answer.status, "http", f"the router answered {answer.status}: {sentence}")
+    message = answer.text.strip().partition("\n")[0][:200] or "no reason given"
+    return refusal_in(answer) or Refused(answer.status, "http", f"the router answered {answer.status}: {message}")

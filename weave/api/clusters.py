@@ -8,7 +8,11 @@ from weave.api import codes
 from weave.api.text.formatting import aligned
 from weave.api.trace import StepReport
 
-LOCAL, CONNECTED, UNREACHABLE, CONFLICT, LEFT = "local", "connected", "unreachable", "conflict", "left"
+LOCAL = "local"
+CONNECTED = "connected"
+UNREACHABLE = "unreachable"
+CONFLICT = "conflict"
+LEFT = "left"
 """The states of a cluster."""
 UNNAMED = "this router is in no named cluster; start it with --cluster-name and --network-range (docs/clusters.md)"
 

@@ -63,7 +63,7 @@ class AttachSpec:
     """Name of the CNI network of this attachment."""
     must_be_new: bool = False
     """Refuse with `Conflict` if the interface exists already."""
-    waits_as: str | None = None
+    temporary_ifname: str | None = None
     """If set, the interface stays on the host under this name, and the runtime moves it into the container."""
 
 
@@ -110,7 +110,7 @@ class HostAddresses:
 
 
 @dataclass(frozen=True, slots=True)
-class ExtraAttachment:
+class SecondaryAttachment:
     """A secondary interface of a container, created by the CNI plugins of another network."""
 
     container: str
@@ -140,61 +140,61 @@ class Invitation:
     """The ID that `weave invitations ls` shows."""
 
 
-class Allocator(Protocol):
+class AllocatorApi(Protocol):
     """Allocates IP addresses on this host. `ident` is a container id or a reserved id such as `weave:expose`."""
 
     async def prime(self) -> None:
         """Wait until the peers have agreed how to divide the IPAM range."""
 
-    async def allocate(self, ident: str, subnet: IPNetwork | None) -> IPInterface:
-        """Return the address of `ident` in a subnet (None: the default subnet), and allocate one if it has none."""
+    async def allocate(self, owner_id: str, subnet: IPNetwork | None) -> IPInterface:
+        """Return the address of `owner_id` in a subnet (None: the default subnet), and allocate one if it has none."""
 
-    def lookup(self, ident: str, subnet: IPNetwork | None) -> Sequence[IPInterface]:
+    def lookup(self, owner_id: str, subnet: IPNetwork | None) -> Sequence[IPInterface]:
         """Return the IPs allocated to a container id or reserved id, optionally only those in one subnet."""
 
     def owned(self) -> Mapping[str, Sequence[IPInterface]]:
         """Return the IPs allocated on this host, keyed by container id or reserved id."""
 
 
-class AddressManager(Protocol):
+class AddressManagerApi(Protocol):
     """Validates requests for IP addresses before they reach the IPAM allocator."""
 
     @property
-    def ipam(self) -> Allocator:
+    def ipam(self) -> AllocatorApi:
         """Return the allocator; raise `FeatureOff` if IPAM is disabled on this router."""
 
-    async def claim(self, ident: str, interface: IPInterface) -> None:
-        """Reserve one address for `ident`; raise `Conflict` if the address is allocated to another owner."""
+    async def claim(self, owner_id: str, interface: IPInterface) -> None:
+        """Reserve one address for `owner_id`; raise `Conflict` if the address is allocated to another owner."""
 
 
-class Containers(Protocol):
+class ContainersApi(Protocol):
     """Tracks the containers of this host."""
 
     def attachments(self) -> Sequence[ContainerAttachment]:
         """Return the attachments of the containers on this host's bridge."""
 
 
-class SecondaryInterfaces(Protocol):
+class SecondaryInterfacesApi(Protocol):
     """Attaches containers to secondary networks."""
 
-    async def attach(self, container: str, netns: Path, description: bytes) -> ExtraAttachment:
+    async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryAttachment:
         """Add a secondary interface to a container by running CNI plugins.
 
         `description` is the JSON request for the interface, in the format of `weave.cni.extra`.
         """
 
-    def attachments(self) -> Sequence[ExtraAttachment]:
+    def attachments(self) -> Sequence[SecondaryAttachment]:
         """Return the secondary interfaces of this host's containers."""
 
 
-class PodInterfaces(Protocol):
+class PodInterfacesApi(Protocol):
     """Tracks the secondary networks that Kubernetes pods select."""
 
     async def update(self, data: bytes) -> bool:
         """Apply a pod update from `weave-kube agent`; return whether all pods of the node have been reported."""
 
 
-class HostExposure(Protocol):
+class HostExposureApi(Protocol):
     """Assigns container-network addresses to the host (`weave expose`)."""
 
     async def expose(
@@ -206,7 +206,7 @@ class HostExposure(Protocol):
         """Remove container-network IPs from the host (all if `requests` is empty); return the removed IPs."""
 
 
-class CniServer(Protocol):
+class CniServerApi(Protocol):
     """Serves CNI requests."""
 
     async def answer(self, plugin: str, body: bytes) -> tuple[int, str]:
@@ -216,7 +216,7 @@ class CniServer(Protocol):
         """
 
 
-class NameRegistrar(Protocol):
+class NameRegistrarApi(Protocol):
     """Registers and resolves the DNS names of containers."""
 
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
@@ -226,25 +226,25 @@ class NameRegistrar(Protocol):
         """Return the addresses of a name in the weave domain. The domain suffix is optional."""
 
 
-class ServiceNames(Protocol):
+class ServiceNamesApi(Protocol):
     """Serves the DNS names of Kubernetes services."""
 
     async def update(self, data: bytes) -> None:
         """Apply a service update from `weave-kube agent`. `weave.dns.cluster.services` defines the format."""
 
 
-class Bundles(Protocol):
+class BundlesApi(Protocol):
     """Collects support bundles: the files to attach to a bug report."""
 
     async def all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         """Collect the report, logs and kernel state of each host; return them as `{host: {file name: text}}`."""
 
 
-class Diagnosis(Protocol):
+class DiagnosisApi(Protocol):
     """Runs `weave check` and `weave trace`. A source or destination is an address, host, pod, container or DNS name."""
 
     @property
-    def bundles(self) -> Bundles:
+    def bundles(self) -> BundlesApi:
         """Return the collector of support bundles."""
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
@@ -263,14 +263,14 @@ class Diagnosis(Protocol):
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
 
 
-class Networks(Protocol):
+class NetworksApi(Protocol):
     """Lists the Docker and Podman networks of all hosts."""
 
     def reports(self) -> Sequence[NetworkReport]:
         """Return the Docker and Podman networks of all hosts, with their subnets."""
 
 
-class Flows(Protocol):
+class FlowsApi(Protocol):
     """Reports the recorded connections (flows)."""
 
     async def report(self, query: FlowQuery) -> FlowsReport:
@@ -281,47 +281,47 @@ class ApiComponents(Protocol):
     """The controllers that `weave.api.routes` and the web UI call."""
 
     @property
-    def address_manager(self) -> AddressManager:
+    def address_manager(self) -> AddressManagerApi:
         """Return the controller that validates requests for IP addresses and passes them to IPAM."""
 
     @property
-    def containers(self) -> Containers:
+    def containers(self) -> ContainersApi:
         """Return the container controller."""
 
     @property
-    def secondary_interfaces(self) -> SecondaryInterfaces:
+    def secondary_interfaces(self) -> SecondaryInterfacesApi:
         """Return the controller of secondary networks."""
 
     @property
-    def pods(self) -> PodInterfaces:
+    def pods(self) -> PodInterfacesApi:
         """Return the controller that tracks which secondary networks each Kubernetes pod requests."""
 
     @property
-    def exposure(self) -> HostExposure:
+    def exposure(self) -> HostExposureApi:
         """Return the controller that assigns container-network addresses to the host (`weave expose`)."""
 
     @property
-    def cni(self) -> CniServer:
+    def cni(self) -> CniServerApi:
         """Return the CNI server."""
 
     @property
-    def name_registrar(self) -> NameRegistrar:
+    def name_registrar(self) -> NameRegistrarApi:
         """Return the DNS name registry."""
 
     @property
-    def service_names(self) -> ServiceNames:
+    def service_names(self) -> ServiceNamesApi:
         """Return the DNS zone of Kubernetes services."""
 
     @property
-    def diagnosis(self) -> Diagnosis:
+    def diagnosis(self) -> DiagnosisApi:
         """Return the controller behind `weave check` and `weave trace`."""
 
     @property
-    def flows(self) -> Flows:
+    def flows(self) -> FlowsApi:
         """Return the flow recorder."""
 
     @property
-    def networks(self) -> Networks:
+    def networks(self) -> NetworksApi:
         """Return the registry of Docker and Podman networks."""
 
 
@@ -403,7 +403,7 @@ class Control(Protocol):
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
         """Return the container interfaces in the other clusters of the network."""
 
-    async def release(self, ident: str, address: IPAddress | None) -> None:
+    async def release(self, owner_id: str, address: IPAddress | None) -> None:
         """Release one address of a container, or all; raise `NotFound` if the address is not allocated."""
 
     async def name_service(self) -> IPAddress:

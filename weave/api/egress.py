@@ -21,7 +21,7 @@ _LABELLED = "label:"
 
 
 @dataclass(frozen=True, slots=True)
-class Selector:
+class EgressSelector:
     """Selects containers by label or by subnet."""
 
     text: str
@@ -40,7 +40,7 @@ class EgressRule:
     """Assigns an egress IP to the containers that match any of the selectors."""
 
     address: IPAddress
-    members: tuple[Selector, ...]
+    members: tuple[EgressSelector, ...]
     owners: OwnerPolicy = ANY_OWNER
 
     def selects(self, labels: Labels, addresses: Sequence[IPAddress]) -> bool:
@@ -69,17 +69,17 @@ class EgressReport(TypedDict):
     Problems: list[str]
 
 
-def parse_selector(text: str) -> Selector:
+def parse_selector(text: str) -> EgressSelector:
     """Parse a selector, `label:app=bank` or a subnet; raise `LocalError` for anything else."""
     if len(text) <= MAX_SELECTOR_CHARACTERS and text.startswith(_LABELLED):
-        return Selector(text, parse_labels(text.removeprefix(_LABELLED).split(",")))
+        return EgressSelector(text, parse_labels(text.removeprefix(_LABELLED).split(",")))
     try:
         subnet = parse_network(text[:MAX_SELECTOR_CHARACTERS])
     except LocalError as exc:
         raise LocalError(
             f"{text[:80]!r} is not a valid container selector; use label:app=bank, or a subnet such as 10.32.2.0/24"
         ) from exc
-    return Selector(str(subnet), {}, subnet)
+    return EgressSelector(str(subnet), {}, subnet)
 
 
 def egress_rule(address: str, members: Sequence[str], owners: OwnerPolicy = ANY_OWNER) -> EgressRule:
@@ -121,7 +121,8 @@ def labelled_addresses(labels: Labels) -> tuple[IPAddress, ...] | None:
 
 def egress_step(rule: EgressReport, unreachable: Collection[str]) -> StepReport:
     """Return the trace step for a container that this rule selects. `unreachable` are nicknames of hosts."""
-    address, owner = rule["Address"], rule["Holder"]
+    address = rule["Address"]
+    owner = rule["Holder"]
     if not owner:
         return codes.EGRESS_IP_OWNERLESS.step(address=address)
     if owner in unreachable:

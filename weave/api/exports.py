@@ -15,8 +15,10 @@ MAX_BACKENDS = 512
 MAX_EXPORT_BYTES = 32_000
 """The size limit of one host's export as JSON. Its msgpack form is smaller, and fits into a gossip entry."""
 
-SESSION_AFFINITY, SESSION_AFFINITY_CONFIG = "SessionAffinity", "SessionAffinityConfig"
-INTERNAL_TRAFFIC_POLICY, TRAFFIC_DISTRIBUTION = "InternalTrafficPolicy", "TrafficDistribution"
+SESSION_AFFINITY = "SessionAffinity"
+SESSION_AFFINITY_CONFIG = "SessionAffinityConfig"
+INTERNAL_TRAFFIC_POLICY = "InternalTrafficPolicy"
+TRAFFIC_DISTRIBUTION = "TrafficDistribution"
 PROPERTIES = (SESSION_AFFINITY, SESSION_AFFINITY_CONFIG, INTERNAL_TRAFFIC_POLICY, TRAFFIC_DISTRIBUTION)
 """The settings of a Kubernetes service that are exported as text. The affinity's config is its timeout in seconds."""
 

@@ -25,7 +25,7 @@ PairKey = tuple[str, str, str, int, bool]
 """The key of a flow: client, server, protocol, port, and an IPv6 flag."""
 
 
-class FlowEndReport(TypedDict):
+class FlowEndpointReport(TypedDict):
     """One endpoint of a flow: the client or the server."""
 
     Name: str
@@ -39,8 +39,8 @@ class FlowEndReport(TypedDict):
 class FlowReport(TypedDict):
     """A flow: the connections from one client to one server port."""
 
-    From: FlowEndReport
-    To: FlowEndReport
+    From: FlowEndpointReport
+    To: FlowEndpointReport
     Protocol: str
     Port: int
     Connections: int
@@ -112,32 +112,32 @@ class FlowQuery:
         )
 
 
-def involves(flow: FlowReport, words: Collection[str]) -> bool:
-    """Return whether any of the filter values in `words` matches the client or the server of a flow."""
-    return any(_matches_end(word, end) for word in words if word for end in (flow["From"], flow["To"]))
+def involves(flow: FlowReport, selectors: Collection[str]) -> bool:
+    """Return whether any of the filter values in `selectors` matches the client or the server of a flow."""
+    return any(_matches_endpoint(word, end) for word in selectors if word for end in (flow["From"], flow["To"]))
 
 
-def _matches_any(containers: Collection[str] | None, word: str, end: FlowEndReport) -> bool:
+def _matches_any(containers: Collection[str] | None, selector: str, endpoint: FlowEndpointReport) -> bool:
     if containers is None:
-        return _matches_end(word, end)
-    return end["Name"] in containers or end["Address"] in containers
+        return _matches_endpoint(selector, endpoint)
+    return endpoint["Name"] in containers or endpoint["Address"] in containers
 
 
-def _matches_end(word: str, end: FlowEndReport) -> bool:
-    if not word or word in (end["Name"], end["NickName"], end["Address"]):
+def _matches_endpoint(selector: str, endpoint: FlowEndpointReport) -> bool:
+    if not selector or selector in (endpoint["Name"], endpoint["NickName"], endpoint["Address"]):
         return True
-    if len(word) >= MIN_PREFIX_CHARACTERS and end["ContainerID"].startswith(word):
+    if len(selector) >= MIN_PREFIX_CHARACTERS and endpoint["ContainerID"].startswith(selector):
         return True
-    network = as_network(word)
-    address = None if network is None else ip_address(end["Address"])
+    network = as_network(selector)
+    address = None if network is None else ip_address(endpoint["Address"])
     return address is not None and network is not None and address.version == network.version and address in network
 
 
 @lru_cache(maxsize=16)
-def as_network(word: str) -> IPNetwork | None:
+def as_network(selector: str) -> IPNetwork | None:
     """Parse a subnet or a single address; return None if the text is neither."""
     try:
-        return parse_network(word)
+        return parse_network(selector)
     except LocalError:
         return None
 
@@ -150,7 +150,7 @@ def parse_duration(text: str) -> int:
     return int(number) * SECONDS[unit]
 
 
-def merged(
+def merge_flows(
     flows: Sequence[FlowReport], missing: Mapping[str, str], left_out: int, requests: Sequence[RequestCountReport] = ()
 ) -> FlowsReport:
     """Merge the flows of several hosts into one report.
@@ -171,7 +171,7 @@ def merged(
     }
 
 
-def pair_key(client: FlowEndReport, server: FlowEndReport, protocol: str, port: int) -> PairKey:
+def pair_key(client: FlowEndpointReport, server: FlowEndpointReport, protocol: str, port: int) -> PairKey:
     """Return a key for grouping flows by client, server, protocol, port and address family.
 
     All pods of one workload count as one client or server.
@@ -179,8 +179,8 @@ def pair_key(client: FlowEndReport, server: FlowEndReport, protocol: str, port: 
     return _identity(client), _identity(server), protocol, port, ":" in server["Address"]
 
 
-def _identity(end: FlowEndReport) -> str:
-    return workload_of(end["Name"]) if end["ContainerID"] else end["Address"]
+def _identity(endpoint: FlowEndpointReport) -> str:
+    return workload_of(endpoint["Name"]) if endpoint["ContainerID"] else endpoint["Address"]
 
 
 def _pair(flow: FlowReport) -> tuple[str, str, str, int]:

@@ -34,9 +34,9 @@ class HttpResponse:
         return self.body.decode("utf-8", "replace")
 
 
-def request_path(*words: str, query: Mapping[str, str | list[str]] | None = None) -> str:
+def request_path(*arguments: str, query: Mapping[str, str | list[str]] | None = None) -> str:
     """Build a request target from percent-encoded path segments and a query."""
-    path = "".join(f"/{quote(word, safe=':')}" for word in words)
+    path = "".join(f"/{quote(word, safe=':')}" for word in arguments)
     return f"{path}?{urlencode(query, doseq=True)}" if query else path
 
 

@@ -35,10 +35,10 @@ class _Samples(Collector):
             yield _family(name, self._by_name[name])
 
 
-def exposition(control: Control, own: Sequence[Metric]) -> str:
-    """Return all metrics in Prometheus' text format, including the API server's metrics (`own`)."""
+def exposition(control: Control, api_metrics: Sequence[Metric]) -> str:
+    """Return all metrics in Prometheus' text format, including the API server's metrics (`api_metrics`)."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Samples([*report_samples(control.report()), *control.metrics(), *own]))
+    registry.register(_Samples([*report_samples(control.report()), *control.metrics(), *api_metrics]))
     ProcessCollector(registry=registry)
     return generate_latest(registry).decode("utf-8")
 
@@ -85,7 +85,7 @@ def report_samples(report: Report) -> list[Sample]:
         ),
         *_mesh_samples(report),
         *(_ipam_samples(report["IPAM"]) if report["IPAM"] is not None else ()),
-        *(_second_ring(report["IPAM6"]) if report["IPAM6"] is not None else ()),
+        *(_ipv6_ring_samples(report["IPAM6"]) if report["IPAM6"] is not None else ()),
         *(
             sample
             for family, ipam in (("4", report["IPAM"]), ("6", report["IPAM6"]))
@@ -158,13 +158,13 @@ def _address_samples(ipam: IpamReport, family: str) -> Iterator[Sample]:
     )
 
 
-def _second_ring(ipam: IpamReport) -> Iterator[Sample]:
+def _ipv6_ring_samples(ipam: IpamReport) -> Iterator[Sample]:
     for sample in _ipam_samples(ipam):
         yield replace(sample, labels=(*sample.labels, ("family", "6")))
 
 
-def _dns_samples(dns: DnsReport, me: str) -> Iterator[Sample]:
-    own = sum(entry["Origin"] == me for entry in dns["Entries"])
+def _dns_samples(dns: DnsReport, local_peer: str) -> Iterator[Sample]:
+    own = sum(entry["Origin"] == local_peer for entry in dns["Entries"])
     yield _gauge("weave_dns_entries", "Names registered on this host.", own)
     yield _gauge("weave_dns_entries_cluster", "Names registered anywhere.", len(dns["Entries"]))
     for key, count in sorted(dns["Counters"].items()):

@@ -131,12 +131,12 @@ class ServiceSpec:
 
     name: str
     ports: tuple[ServicePort, ...]
-    members: str
+    selector: str
     """Selects the backends: a container name, or `label:KEY=VALUE[,KEY=VALUE...]`."""
     check: HealthCheck
     is_sticky: bool = False
     """Each client stays on the same backend while that backend is up."""
-    is_near: bool = False
+    prefers_local: bool = False
     """Clients use the backends on their local host while at least one is up."""
     external_ips: tuple[str, ...] = ()
     """The requested external IPs. Each is an address or `any`."""
@@ -158,13 +158,13 @@ class ServiceSpec:
             raise LocalError(
                 f"the service {self.name} has {len(self.external_ips)} external IPs; the limit is {MAX_EXTERNAL_IPS}"
             )
-        member_labels(self.members)
+        selector_labels(self.selector)
 
-    def has_member(self, names: Collection[str], labels: Labels) -> bool:
+    def has_backend(self, names: Collection[str], labels: Labels) -> bool:
         """Return whether a container with these names and labels is a backend of the service."""
-        required = member_labels(self.members)
+        required = selector_labels(self.selector)
         if required is None:
-            return self.members in names
+            return self.selector in names
         return all(labels.get(key) == value for key, value in required.items())
 
 
@@ -219,26 +219,29 @@ def check_name(name: str) -> str:
     return name
 
 
-def member_labels(members: str) -> dict[str, str] | None:
+def selector_labels(selector: str) -> dict[str, str] | None:
     """Return the labels of a backend selector; None if the selector is a container name."""
-    if len(members) <= MAX_MEMBERS_CHARACTERS:
-        if members.startswith(_MEMBER_LABEL):
-            return parse_labels(members.removeprefix(_MEMBER_LABEL).split(","))
-        if _NAME.fullmatch(members):
+    if len(selector) <= MAX_MEMBERS_CHARACTERS:
+        if selector.startswith(_MEMBER_LABEL):
+            return parse_labels(selector.removeprefix(_MEMBER_LABEL).split(","))
+        if _NAME.fullmatch(selector):
             return None
     raise LocalError(
-        f"{members[:80]!r} is not a valid backend selector; use a container name such as web, or label:app=web"
+        f"{selector[:80]!r} is not a valid backend selector; use a container name such as web, or label:app=web"
     )
 
 
 def parse_port(text: str) -> ServicePort:
     """Parse a port such as `80`, `80:8080` or `53/udp`, or a port range such as `10000-20000/udp`."""
-    if (found := _RANGE.fullmatch(text.lower())) is not None and 1 <= int(found[1]) <= int(found[2]) <= MAX_PORT:
-        first, last = int(found[1]), int(found[2])
-        return ServicePort(first, first, "udp" if found[3] == "udp" else "tcp", last - first + 1)
-    found = _PORT.fullmatch(text.lower())
-    if found is not None:
-        port, target, protocol = int(found[1]), int(found[2] or found[1]), found[3] or "tcp"
+    if (match := _RANGE.fullmatch(text.lower())) is not None and 1 <= int(match[1]) <= int(match[2]) <= MAX_PORT:
+        first = int(match[1])
+        last = int(match[2])
+        return ServicePort(first, first, "udp" if match[3] == "udp" else "tcp", last - first + 1)
+    match = _PORT.fullmatch(text.lower())
+    if match is not None:
+        port = int(match[1])
+        target = int(match[2] or match[1])
+        protocol = match[3] or "tcp"
         if 1 <= port <= MAX_PORT and 1 <= target <= MAX_PORT:
             if protocol == "tcp":
                 return ServicePort(port, target)
@@ -250,9 +253,9 @@ def parse_port(text: str) -> ServicePort:
     )
 
 
-def parse_external_ips(words: Iterable[str]) -> tuple[str, ...]:
+def parse_external_ips(arguments: Iterable[str]) -> tuple[str, ...]:
     """Normalise and deduplicate external IPs; raise `LocalError` if a value is neither a valid VIP nor `any`."""
-    return tuple(sorted({word if word == ANY else str(check_vip(parse_address(word))) for word in words}))
+    return tuple(sorted({word if word == ANY else str(check_vip(parse_address(word))) for word in arguments}))
 
 
 def parse_check(text: str, ports: Sequence[ServicePort]) -> HealthCheck:
@@ -263,18 +266,18 @@ def parse_check(text: str, ports: Sequence[ServicePort]) -> HealthCheck:
     first = next((port.target for port in ports if port.protocol == "tcp"), 0)
     if text == "none" or (not text and not first):
         return HealthCheck("none")
-    found = _CHECK.fullmatch(text or "tcp")
-    if found is None or len(text) > MAX_PATH_CHARACTERS:
+    match = _CHECK.fullmatch(text or "tcp")
+    if match is None or len(text) > MAX_PATH_CHARACTERS:
         raise LocalError(
             f"{text[:80]!r} is not a valid health check; use tcp, tcp:9000, http:/health, "
             "http:9000/health, https:/health or none"
         )
-    port = int(found[2] or found[4] or first)
+    port = int(match[2] or match[4] or first)
     if not 1 <= port <= MAX_PORT:
         raise LocalError(f"the health check {text!r} needs a TCP port, as in tcp:9000 or http:9000/health")
-    if not found[3]:
+    if not match[3]:
         return HealthCheck("tcp", port)
-    return HealthCheck("https" if found[3] == "https" else "http", port, found[5])
+    return HealthCheck("https" if match[3] == "https" else "http", port, match[5])
 
 
 def with_options(check: HealthCheck, host: str | None, interval_s: int | None, timeout_s: int | None) -> HealthCheck:
@@ -291,15 +294,15 @@ def parse_seconds(text: str | None, option: str) -> int | None:
     """Parse the value of an option in whole seconds, such as `5` or `5s`. Return None for an absent value."""
     if text is None:
         return None
-    if (found := _SECONDS.fullmatch(text.strip().lower())) is None:
+    if (match := _SECONDS.fullmatch(text.strip().lower())) is None:
         raise LocalError(f"{option} {text[:40]!r} is not a valid duration; use whole seconds, such as 5 or 5s")
-    return int(found[1])
+    return int(match[1])
 
 
-def find_service(services: Sequence[ServiceReport], word: str, domain: str) -> ServiceReport | None:
+def find_service(services: Sequence[ServiceReport], argument: str, domain: str) -> ServiceReport | None:
     """Find a service by its name, with or without the DNS domain, or by a service IP."""
-    name = word.lower().rstrip(".").removesuffix("." + domain.rstrip("."))
-    return next((row for row in services if name == row["Name"] or word in row["Addresses"]), None)
+    name = argument.lower().rstrip(".").removesuffix("." + domain.rstrip("."))
+    return next((row for row in services if name == row["Name"] or argument in row["Addresses"]), None)
 
 
 def containers_of(service: ServiceReport) -> frozenset[str]:
@@ -307,7 +310,7 @@ def containers_of(service: ServiceReport) -> frozenset[str]:
 
     If the service selects its backends by container name rather than by labels, the result includes that name.
     """
-    names = [service["Of"]] if member_labels(service["Of"]) is None else []
+    names = [service["Of"]] if selector_labels(service["Of"]) is None else []
     return frozenset([*names, *(row["Address"] for row in service["Backends"])])
 
 
@@ -318,7 +321,11 @@ def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
     """
     ports = list(map(parse_port, service["Ports"]))
     protocol, number = (protocol, port) if port else DEFAULT_PORT
-    matching = [found for each in ports if each.protocol == protocol and (found := each.select(number))]
+    matching = [
+        selected
+        for service_port in ports
+        if service_port.protocol == protocol and (selected := service_port.select(number))
+    ]
     if port and not matching:
         raise NotFound(
             f"the service {service['Name']} has no port {protocol}/{port}; it has {', '.join(map(str, ports))}"
@@ -326,7 +333,7 @@ def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
     return (matching or ports)[0]
 
 
-def labelled_members(name: str) -> str:
+def service_label_selector(name: str) -> str:
     """Return the backend selector for the containers whose service label names the service `name`."""
     return f"{_MEMBER_LABEL}{LABEL}={name}"
 
@@ -362,7 +369,7 @@ def parse_label(text: str) -> ServiceSpec:
     return ServiceSpec(
         check_name(name),
         tuple(ports),
-        labelled_members(name),
+        service_label_selector(name),
         check,
         "sticky" in options,
         "near" in options,
@@ -381,13 +388,13 @@ def render_services(services: Sequence[ServiceReport]) -> str:
         *(
             (
                 service["Name"],
-                short_id(item["ContainerID"]) or "-",
-                item["Address"],
-                item["NickName"],
-                _state(item, has_external_ip=bool(service["Outside"])),
+                short_id(backend["ContainerID"]) or "-",
+                backend["Address"],
+                backend["NickName"],
+                _state(backend, has_external_ip=bool(service["Outside"])),
             )
             for service in services
-            for item in service["Backends"]
+            for backend in service["Backends"]
         ),
     ]
     lines = [*aligned(rows), "", *(aligned(backends) if len(backends) > 1 else ["no containers belong to them yet"])]
@@ -410,7 +417,7 @@ def conflict_lines(services: Sequence[ServiceReport]) -> list[str]:
 
 def _row(service: ServiceReport) -> tuple[str, ...]:
     options = [word for word, is_set in (("sticky", service["Sticky"]), ("near", service["Near"])) if is_set]
-    up = sum(item["State"] == "up" for item in service["Backends"])
+    up = sum(backend["State"] == "up" for backend in service["Backends"])
     return (
         service["Name"],
         ",".join(service["Addresses"]),

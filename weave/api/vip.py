@@ -70,8 +70,8 @@ def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> Own
     return policy
 
 
-def _nicknames(words: Iterable[str], option: str) -> tuple[str, ...]:
-    names = sorted({name.strip().lower() for word in words for name in word.split(",")})
+def _nicknames(arguments: Iterable[str], option: str) -> tuple[str, ...]:
+    names = sorted({name.strip().lower() for word in arguments for name in word.split(",")})
     if len(names) > MAX_NAMED_HOSTS:
         raise LocalError(f"{option} lists {len(names)} hosts; the limit is {MAX_NAMED_HOSTS}")
     for name in names:
@@ -144,6 +144,6 @@ def request_warnings(vips: Sequence[VipReport]) -> list[str]:
 def vip_rows(name: str, vips: Iterable[VipReport]) -> Iterator[tuple[str, ...]]:
     """Yield a table row for each VIP and host, the owner first."""
     for vip in vips:
-        for host in sorted(vip["Hosts"], key=lambda item: item["State"] != "holds"):
+        for host in sorted(vip["Hosts"], key=lambda candidate: candidate["State"] != "holds"):
             state = f"{host['State']}: {host['Reason']}" if host["Reason"] else host["State"]
             yield name, vip["Address"], host["NickName"], state

@@ -47,4 +47,8 @@ class VirtualServer:
 
     def backends_for(self, client: IPAddress, subnet: IPNetwork | None) -> list[IPAddress]:
         """Return the backends that a client in `subnet` can probe directly. The client itself is omitted."""
-        return [item for item in self.backends if item != client and (self.is_imported or item in (subnet or ()))]
+        return [
+            backend
+            for backend in self.backends
+            if backend != client and (self.is_imported or backend in (subnet or ()))
+        ]

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from weave.api.flows import FlowEndReport, FlowReport, FlowsReport
+from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
 from weave.labels import NAMESPACE, Labels, pod_of, workload_of
@@ -20,10 +20,11 @@ from weave.labels import NAMESPACE, Labels, pod_of, workload_of
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
 _SEPARATOR = re.compile("[-_]")
-_COMPOSE_PROJECT, _COMPOSE_SERVICE = "com.docker.compose.project", "com.docker.compose.service"
+_COMPOSE_PROJECT = "com.docker.compose.project"
+_COMPOSE_SERVICE = "com.docker.compose.service"
 
 
-class Membership(NamedTuple):
+class WorkloadMembership(NamedTuple):
     """The display name of a container, and the workload that the container belongs to."""
 
     name: str
@@ -32,16 +33,16 @@ class Membership(NamedTuple):
     """The Compose project or the namespace; empty if the container has neither."""
 
 
-def membership(container: str, names: Sequence[str], labels: Labels) -> Membership:
+def membership(container: str, names: Sequence[str], labels: Labels) -> WorkloadMembership:
     """Return the workload of a container. `names` are the container's DNS names without the domain."""
     name = next((name for name in names if _NUMBER.search(name)), names[0] if names else container[:SHORT_ID])
     if (compose := _compose_service(names, labels)) is not None:
-        return Membership(name, "/".join(compose), compose[0])
+        return WorkloadMembership(name, "/".join(compose), compose[0])
     if (pod := pod_of(labels)) is not None:
-        return Membership("/".join(pod), _without_suffix("/".join(pod)), pod[0])
+        return WorkloadMembership("/".join(pod), _without_suffix("/".join(pod)), pod[0])
     namespace = labels.get(NAMESPACE, "")
     workload = labels.get("app") or (_NUMBER.sub("", name) if names else name)
-    return Membership(name, f"{namespace}/{workload}" if namespace else workload, namespace)
+    return WorkloadMembership(name, f"{namespace}/{workload}" if namespace else workload, namespace)
 
 
 def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | None:
@@ -52,13 +53,14 @@ def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | 
     """
     if labels.get(_COMPOSE_PROJECT) and labels.get(_COMPOSE_SERVICE):
         return labels[_COMPOSE_PROJECT], labels[_COMPOSE_SERVICE]
-    stems, known = [stem for name in names if (stem := _NUMBER.sub("", name)) != name], set(names)
+    stems = [stem for name in names if (stem := _NUMBER.sub("", name)) != name]
+    known = set(names)
     return next(
         (
-            (stem[: found.start()], stem[found.end() :])
+            (stem[: match.start()], stem[match.end() :])
             for stem in stems
-            for found in _SEPARATOR.finditer(stem)
-            if stem[found.end() :] in known
+            for match in _SEPARATOR.finditer(stem)
+            if stem[match.end() :] in known
         ),
         None,
     )
@@ -70,7 +72,7 @@ def _without_suffix(name: str) -> str:
     return owner if owner != name else _NUMBER.sub("", name)
 
 
-def memberships(report: Report) -> Iterator[tuple[EndpointReport, Membership]]:
+def memberships(report: Report) -> Iterator[tuple[EndpointReport, WorkloadMembership]]:
     """Yield each container interface of a report with its workload."""
     names: dict[str, list[str]] = {}
     if (dns := report["DNS"]) is not None:
@@ -93,15 +95,15 @@ def workloads_by_address(report: Report) -> dict[str, str]:
     return {address: member.workload for row, member in memberships(report) for address in addresses_of(row)}
 
 
-def workload_at(end: FlowEndReport, workloads: Mapping[str, str]) -> str:
+def workload_at(endpoint: FlowEndpointReport, workloads: Mapping[str, str]) -> str:
     """Return the workload of a flow's client or server. A removed container is grouped by its name."""
-    if end["Address"] in workloads:
-        return workloads[end["Address"]]
-    if end["ContainerID"] == EXPOSE:
+    if endpoint["Address"] in workloads:
+        return workloads[endpoint["Address"]]
+    if endpoint["ContainerID"] == EXPOSE:
         return "hosts"
-    if not end["ContainerID"] or end["Name"] == end["ContainerID"][:SHORT_ID]:
-        return end["Name"]
-    return _without_suffix(end["Name"])
+    if not endpoint["ContainerID"] or endpoint["Name"] == endpoint["ContainerID"][:SHORT_ID]:
+        return endpoint["Name"]
+    return _without_suffix(endpoint["Name"])
 
 
 def by_workload(report: FlowsReport, workloads: Mapping[str, str]) -> FlowsReport:
@@ -124,18 +126,18 @@ def _merged(flows: Sequence[FlowReport], workloads: Mapping[str, str]) -> FlowRe
     counted = [flow["Bytes"] for flow in flows if flow["Bytes"] is not None]
     return {
         **flows[0],
-        "From": _merged_end([flow["From"] for flow in flows], workloads),
-        "To": _merged_end([flow["To"] for flow in flows], workloads),
+        "From": _merged_endpoint([flow["From"] for flow in flows], workloads),
+        "To": _merged_endpoint([flow["To"] for flow in flows], workloads),
         "Connections": sum(flow["Connections"] for flow in flows),
         "Bytes": sum(counted) if counted else None,
         "SecondsAgo": min(flow["SecondsAgo"] for flow in flows),
     }
 
 
-def _merged_end(ends: Sequence[FlowEndReport], workloads: Mapping[str, str]) -> FlowEndReport:
+def _merged_endpoint(endpoints: Sequence[FlowEndpointReport], workloads: Mapping[str, str]) -> FlowEndpointReport:
     """Merge the flow endpoints of one workload into one endpoint.
 
     The merged name includes the number of containers, as in `web (3)`. A single container keeps its own name.
     """
-    count = len({(end["ContainerID"], end["NickName"]) for end in ends})
-    return ends[0] if count == 1 else {**ends[0], "Name": f"{workload_at(ends[0], workloads)} ({count})"}
+    count = len({(end["ContainerID"], end["NickName"]) for end in endpoints})
+    return endpoints[0] if count == 1 else {**endpoints[0], "Name": f"{workload_at(endpoints[0], workloads)} ({count})"}

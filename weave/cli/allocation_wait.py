@@ -22,7 +22,7 @@ REPORT_S = 5.0
 
 
 @contextmanager
-def explained(router: Client, awaited: str = "an address") -> Iterator[None]:
+def explaining_delay(router: Client, awaited_action: str = "an address") -> Iterator[None]:
     """Print on standard error why IPAM is not ready, if the `with` block takes longer than `EXPLAIN_AFTER_S`."""
     is_done = threading.Event()
 
@@ -34,7 +34,7 @@ def explained(router: Client, awaited: str = "an address") -> Iterator[None]:
         except (LocalError, RemoteError):  # the request itself will fail with the reason
             return
         if reason and not is_done.is_set():
-            click.echo(f"weave: waiting for {awaited}: {reason}", err=True)
+            click.echo(f"weave: waiting for {awaited_action}: {reason}", err=True)
 
     explainer = threading.Thread(target=explain, name="explain", daemon=True)
     explainer.start()

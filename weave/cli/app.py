@@ -59,7 +59,7 @@ COMMANDS = {
 }
 
 
-class _OneLine(click.ClickException):
+class _OneLineError(click.ClickException):
     """An error that is reported in one line."""
 
     def show(self, file: IO[Any] | None = None) -> None:
@@ -88,7 +88,7 @@ class LazyGroup(CommandGroup):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the global options. For a Weave Net option that no longer exists, exit and name its replacement."""
         if args and not ctx.resilient_parsing and (advice := advice_for_option(args[:1], ())) is not None:
-            raise _OneLine(advice)
+            raise _OneLineError(advice)
         return super().parse_args(ctx, strip_arguments(args))
 
     def resolve_command(
@@ -100,7 +100,7 @@ class LazyGroup(CommandGroup):
             return super().resolve_command(ctx, args)
         if not sys.stdout.isatty():
             click.echo(output_for_shell(args), nl=False)
-        raise _OneLine(advice)
+        raise _OneLineError(advice)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of subcommands for `weave --help`, without importing them."""
@@ -112,7 +112,7 @@ class LazyGroup(CommandGroup):
         try:
             return super().invoke(ctx)
         except WeaveError as exc:
-            raise _OneLine(" ".join(str(exc).split())) from exc
+            raise _OneLineError(" ".join(str(exc).split())) from exc
 
 
 @click.group(

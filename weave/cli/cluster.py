@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Unreachable
-from weave.cli.common import CommandGroup, client, print_json, printing
+from weave.cli.common import CommandGroup, client, print_json, with_output_options
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -25,22 +25,22 @@ def cluster() -> None:
 
 
 @cluster.command(epilog="Example: weave cluster invite | ssh east1 weave cluster join west1 --name east")
-@printing
+@with_output_options
 def invite(as_json: bool) -> None:
     """Print a token with which another cluster can join, and the command to run on one of its hosts.
 
     The token is a secret: it gives the other cluster the password of this network. It is valid once, for 10 minutes.
     """
-    found = client().value("POST", "clusters", "invite")
-    assert isinstance(found, dict)
+    invitation = client().value("POST", "clusters", "invite")
+    assert isinstance(invitation, dict)
     if as_json:
-        print_json(found)
+        print_json(invitation)
     else:
         click.echo(
-            f"On a host of the other cluster, run `weave cluster join {found['host']} --name NAME` and enter "
-            f"this token (ID {found['id']}) within {found['valid_s'] // 60} minutes: {found['token']}"
+            f"On a host of the other cluster, run `weave cluster join {invitation['host']} --name NAME` and enter "
+            f"this token (ID {invitation['id']}) within {invitation['valid_s'] // 60} minutes: {invitation['token']}"
         )
-    if not found["has_password"]:
+    if not invitation["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
 
 
@@ -160,7 +160,7 @@ def _print_options(request: "JoinRequest", network: "JoinSettings", options: dic
 
 
 @cluster.command(name="ls", epilog="Example: weave cluster ls")
-@printing
+@with_output_options
 def list_(as_json: bool) -> None:
     """List the clusters with their ranges, states and reachable hosts."""
     if as_json:
@@ -170,7 +170,7 @@ def list_(as_json: bool) -> None:
 
 
 @cluster.command(epilog="Example: weave cluster services")
-@printing
+@with_output_options
 def services(as_json: bool) -> None:
     """List the services that this cluster imports, with their IPs and their backends in each cluster."""
     if as_json:
@@ -187,12 +187,12 @@ def leave(name: str | None) -> None:
     All hosts remove the routes, names and endpoints between that cluster and the others. The cluster keeps working by
     itself. It still knows the network's password; `weave revoke --cluster NAME` replaces the password.
     """
-    found = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
-    assert isinstance(found, dict)
-    if found["unreachable"]:
+    response = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
+    assert isinstance(response, dict)
+    if response["unreachable"]:
         click.echo(
             f"weave: these clusters are unreachable and have not been notified of the removal yet: "
-            f"{', '.join(found['unreachable'])}; keep the cluster options of this router until they have "
+            f"{', '.join(response['unreachable'])}; keep the cluster options of this router until they have "
             "reconnected",
             err=True,
         )

@@ -30,7 +30,7 @@ def client() -> Client:
     return Client(socket_path())
 
 
-def extras() -> list[dict[str, Any]]:
+def secondary_interfaces() -> list[dict[str, Any]]:
     """Return the containers' secondary interfaces; empty if the router is too old to support them."""
     return optional_list("extras")
 
@@ -38,16 +38,16 @@ def extras() -> list[dict[str, Any]]:
 def optional_list(path: str) -> list[Any]:
     """Fetch a list from the API; empty if the router is too old to serve that path."""
     try:
-        found = client().value("GET", path)
+        response = client().value("GET", path)
     except Refused as error:
         if error.status == 404:
             return []
         raise
-    assert isinstance(found, list)
-    return found
+    assert isinstance(response, list)
+    return response
 
 
-def printing(function: Callable[..., None]) -> Callable[..., None]:
+def with_output_options(function: Callable[..., None]) -> Callable[..., None]:
     """Add the options `-o json` and `--json` to a command; pass the choice as the argument `as_json`."""
 
     @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Output format (text).")
@@ -69,20 +69,20 @@ def terminal() -> "Screen | None":
     return Screen(max(MIN_COLUMNS, shutil.get_terminal_size().columns), is_coloured)
 
 
-def suggestion(word: str, known: Iterable[str]) -> str:
+def suggestion(argument: str, known: Iterable[str]) -> str:
     """Return `; did you mean ...?` if a mistyped word resembles a known word, otherwise an empty string."""
     from difflib import get_close_matches
 
-    close = get_close_matches(word, list(known), n=1)
+    close = get_close_matches(argument, list(known), n=1)
     return f"; did you mean `{close[0]}`?" if close else ""
 
 
-def strip_arguments(words: Sequence[str]) -> list[str]:
+def strip_arguments(arguments: Sequence[str]) -> list[str]:
     """Strip surrounding whitespace from command-line arguments, except passwords and arguments for other programs."""
     stripped: list[str] = []
-    for word in words:
+    for word in arguments:
         if stripped[-1:] == ["--"] or (stripped[-2:-1] == ["exec"] and "lab" in stripped):
-            return [*stripped, *words[len(stripped) :]]
+            return [*stripped, *arguments[len(stripped) :]]
         name, equals, value = word.partition("=")
         if stripped[-1:] == ["--password"]:
             stripped.append(word)
@@ -107,7 +107,7 @@ class CommandGroup(click.Group):
         return super().resolve_command(ctx, args)
 
 
-class Word(click.Choice[str]):
+class SuggestingChoice(click.Choice[str]):
     """A click choice parameter that suggests the closest valid value after a typo."""
 
     def convert(

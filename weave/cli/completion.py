@@ -15,14 +15,14 @@ RESPONSE_TIMEOUT_S = 2.0
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
 
 
-def running(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
+def complete_running(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
     """Complete the names of running containers and network namespaces."""
     from weave.cli.containers.resolve import running_names
 
     return [word for word in running_names() if word.startswith(incomplete)]
 
 
-def known(kind: str) -> Complete:
+def complete_from_report(kind: str) -> Complete:
     """Return a shell completion callback that takes its candidates from the router's report.
 
     `kind` names a function in `weave.api.text.completion`, such as `hosts`.

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from weave.cli.common import CommandGroup, client, print_json, printing
+from weave.cli.common import CommandGroup, client, print_json, with_output_options
 
 if TYPE_CHECKING:
     from weave.api.egress import EgressReport
@@ -57,7 +57,7 @@ def add(
 
 
 @egress.command(name="ls", epilog="Example: weave egress ls")
-@printing
+@with_output_options
 def list_(as_json: bool) -> None:
     """List the egress IPs, their owners and their containers."""
     if as_json:

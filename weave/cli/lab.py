@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, printing
+from weave.cli.common import CommandGroup, with_output_options
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ def up(hosts: int, options: tuple[str, ...], policy_dir: Path | None, example: b
 
 
 @lab.command()
-@printing
+@with_output_options
 def ls(as_json: bool) -> None:
     """List the hosts, with their routers and containers."""
     hosts = _enter().hosts()
@@ -267,5 +267,5 @@ def down(name: str, every: bool) -> None:
 
     if not userns.is_privileged() and (userns.remove(None if every else name) or every):
         return
-    for each in all_labs() if every else [name]:
-        Lab(each).down()
+    for lab_name in all_labs() if every else [name]:
+        Lab(lab_name).down()

@@ -103,12 +103,12 @@ _OUTPUT_FOR_SHELL: dict[tuple[str, ...], str] = {
 """Output that makes the calling script fail. Otherwise the script would start containers outside the network."""
 
 
-def output_for_shell(words: Sequence[str]) -> str:
+def output_for_shell(arguments: Sequence[str]) -> str:
     """Return the text that a removed command prints on standard output; empty for most commands.
 
     The text makes `eval $(weave env)` and `docker $(weave config)` fail, because both ignore weave's exit status.
     """
-    return _OUTPUT_FOR_SHELL.get(tuple(words), "")
+    return _OUTPUT_FOR_SHELL.get(tuple(arguments), "")
 
 
 def advice_for_command(name: str) -> str | None:
@@ -117,13 +117,13 @@ def advice_for_command(name: str) -> str | None:
     return None if advice is None else f"`weave {name}` of Weave Net was removed: {advice}"
 
 
-def advice_for_option(words: Sequence[str], known: Sequence[str]) -> str | None:
-    """Return an error message for the first outdated Weave Net option in `words`; None if there is none.
+def advice_for_option(arguments: Sequence[str], known: Sequence[str]) -> str | None:
+    """Return an error message for the first outdated Weave Net option in `arguments`; None if there is none.
 
     An option is outdated if it no longer exists, or if it is in `known` but was typed with a single dash. The message
     omits the option's value, which may be a password.
     """
-    for word in words:
+    for word in arguments:
         option = word.partition("=")[0]
         double = f"-{option}" if option.startswith("-") and not option.startswith("--") else option
         for name in (option, double):

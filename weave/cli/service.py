@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, client, print_json, printing, terminal
+from weave.cli.common import CommandGroup, client, print_json, terminal, with_output_options
 
 if TYPE_CHECKING:
     from weave.api.services import ServiceReport
@@ -24,7 +24,7 @@ def service() -> None:
     "--of",
     "members",
     metavar="WORD",
-    shell_complete=completion.known("names"),
+    shell_complete=completion.complete_from_report("names"),
     help="Select the backends on all hosts: by container name (default: NAME), or by label:app=web.",
 )
 @click.option(
@@ -67,7 +67,7 @@ def service() -> None:
     metavar="NICKNAME",
     help="Never make this host the owner of the external IP. Repeatable.",
 )
-@printing
+@with_output_options
 def add(
     name: str,
     ports: Sequence[str],
@@ -129,11 +129,11 @@ def add(
     if as_json:
         print_json(reply)
         return
-    click.echo(" ".join([*report["Addresses"], *(item["Address"] for item in report["Outside"])]))
+    click.echo(" ".join([*report["Addresses"], *(vip["Address"] for vip in report["Outside"])]))
 
 
 @service.command(name="ls", epilog="Example: weave service ls")
-@printing
+@with_output_options
 def list_(as_json: bool) -> None:
     """List the services and the state of their backends."""
     if as_json:
@@ -150,7 +150,7 @@ def list_(as_json: bool) -> None:
 
 
 @service.command(epilog="Example: weave service drain shop web1")
-@click.argument("name", shell_complete=completion.known("services"))
+@click.argument("name", shell_complete=completion.complete_from_report("services"))
 @click.argument("container")
 @click.option("--undo", is_flag=True, help="Send new connections to the backend again.")
 def drain(name: str, container: str, undo: bool) -> None:
@@ -171,7 +171,9 @@ def drain(name: str, container: str, undo: bool) -> None:
 
 
 @service.command(epilog="Example: weave service rm shop")
-@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=completion.known("services"))
+@click.argument(
+    "names", nargs=-1, required=True, metavar="NAME...", shell_complete=completion.complete_from_report("services")
+)
 def rm(names: Sequence[str]) -> None:
     """Remove services from all hosts. The backends keep running."""
     for name in names:

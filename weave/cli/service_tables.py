@@ -48,7 +48,7 @@ def _services(services: Sequence[ServiceReport], screen: Screen) -> Iterator[str
                 ",".join(row["Ports"]),
                 row["Of"],
                 row["Check"],
-                f"{sum(item['State'] == 'up' for item in row['Backends'])} of {len(row['Backends'])}",
+                f"{sum(backend['State'] == 'up' for backend in row['Backends'])} of {len(row['Backends'])}",
             )
             for row in services
         ],
@@ -75,20 +75,25 @@ def _backends(services: Sequence[ServiceReport], screen: Screen) -> list[str]:
     rows = [
         (
             row["Name"],
-            short_id(item["ContainerID"]) or "-",
-            item["Address"],
-            item["NickName"],
-            Cell(item["State"], _BACKEND_COLOURS.get(item["State"], "bad")),
-            item["Reason"] or ("external clients are SNATed" if row["Outside"] and not item["SeesClients"] else ""),
+            short_id(backend["ContainerID"]) or "-",
+            backend["Address"],
+            backend["NickName"],
+            Cell(backend["State"], _BACKEND_COLOURS.get(backend["State"], "bad")),
+            backend["Reason"]
+            or ("external clients are SNATed" if row["Outside"] and not backend["SeesClients"] else ""),
         )
         for row in services
-        for item in row["Backends"]
+        for backend in row["Backends"]
     ]
     return screen.table(("SERVICE", "BACKEND", "ADDRESS", "HOST", "STATE", "NOTE"), rows) if rows else ["no backends"]
 
 
 def _vips(vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
-    rows = [(vip, host) for vip in vips for host in sorted(vip["Hosts"], key=lambda item: item["State"] != "holds")]
+    rows = [
+        (vip, host)
+        for vip in vips
+        for host in sorted(vip["Hosts"], key=lambda candidate: candidate["State"] != "holds")
+    ]
     yield from screen.table(
         ("EXTERNAL IP", "USED BY", "HOST", "STATE"),
         [

@@ -45,7 +45,7 @@ class Screen:
     def _row(self, row: Sequence[Value], widths: Sequence[int]) -> str:
         cells = []
         for cell, width in zip(row, widths, strict=True):
-            text = f"{_cut(_text(cell), width):<{width}}"
+            text = f"{_truncate(_text(cell), width):<{width}}"
             cells.append(self.paint(text, cell.colour) if isinstance(cell, Cell) else text)
         return GAP.join(cells).rstrip()
 
@@ -67,9 +67,9 @@ def _text(cell: Value) -> str:
     return cell.text if isinstance(cell, Cell) else cell
 
 
-def _cut(text: str, width: int) -> str:
+def _truncate(text: str, width: int) -> str:
     return text if len(text) <= width else text[: width - 1] + CUT
 
 
 def _line(cells: Sequence[str], widths: Sequence[int]) -> str:
-    return GAP.join(f"{_cut(cell, width):<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip()
+    return GAP.join(f"{_truncate(cell, width):<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip()

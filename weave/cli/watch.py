@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 INTERVAL_S = 2.0
 
 
-def watch(title: str, page: Callable[[], str], console: "Console | None" = None) -> None:
+def watch(heading: str, page: Callable[[], str], console: "Console | None" = None) -> None:
     """Show the text from `page` every `INTERVAL_S`: full-screen on a terminal, otherwise appended to the output.
 
     If the router does not respond, show the error and retry.
@@ -22,7 +22,7 @@ def watch(title: str, page: Callable[[], str], console: "Console | None" = None)
     from rich.text import Text
 
     console = console or Console()
-    head = f"{title}, every {INTERVAL_S:g} s; press ctrl-c to exit\n\n"
+    head = f"{heading}, every {INTERVAL_S:g} s; press ctrl-c to exit\n\n"
     try:
         if not console.is_terminal:
             while True:

@@ -22,14 +22,14 @@ Values = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True)
-class Chain:
+class PluginChain:
     """The configuration of a network: its plugins in the order in which ADD calls them."""
 
     name: str
     version: str
     """The `cniVersion`; if empty, the plugins assume the oldest version."""
     plugins: tuple[Values, ...] = field(hash=False)
-    is_checked: bool = True
+    allows_check: bool = True
     """False if the configuration says `disableCheck`."""
 
     @property
@@ -40,40 +40,42 @@ class Chain:
             **version,
             "name": self.name,
             "plugins": list(self.plugins),
-            **({} if self.is_checked else {"disableCheck": True}),
+            **({} if self.allows_check else {"disableCheck": True}),
         }
 
-    def takes(self, capability: str) -> bool:
+    def has_capability(self, capability: str) -> bool:
         """Return whether a plugin declares a capability."""
         return any(_declares(plugin, capability) for plugin in self.plugins)
 
 
-def read_chain(top: Fields, default_name: str = "") -> Chain:
+def read_chain(root: Fields, default_name: str = "") -> PluginChain:
     """Parse a single-plugin configuration or a plugin list; raise `CniError` if it is invalid.
 
     `default_name` is the network's name if the configuration has none.
     """
-    if len(json.dumps(top.values)) > MAX_CONFIGURATION_BYTES:
+    if len(json.dumps(root.values)) > MAX_CONFIGURATION_BYTES:
         raise invalid(f"the CNI configuration exceeds the limit of {MAX_CONFIGURATION_BYTES} bytes")
-    version = top.text("cniVersion")
+    version = root.text("cniVersion")
     if version:
         require(version, "ADD")
-    listed = top.objects("plugins", MAX_PLUGINS) if top.has("plugins") else [top]
+    listed = root.objects("plugins", MAX_PLUGINS) if root.has("plugins") else [root]
     if not listed:
         raise invalid("the 'plugins' list of the CNI configuration is empty")
     for plugin in listed:
         check_plugin_name(plugin.text("type"), plugin.name("type"))
         plugin.fields("capabilities")
         plugin.fields("args").fields("cni")
-    return Chain(
-        network_name(top.text("name") or default_name),
+    return PluginChain(
+        network_name(root.text("name") or default_name),
         version,
         tuple(plugin.values for plugin in listed),
-        is_checked=not top.flag("disableCheck"),
+        allows_check=not root.flag("disableCheck"),
     )
 
 
-def input_for(chain: Chain, plugin: Values, capabilities: Values, args: Values, previous: Values | None) -> bytes:
+def input_for(
+    chain: PluginChain, plugin: Values, capabilities: Values, args: Values, previous_result: Values | None
+) -> bytes:
     """Build the JSON configuration that one CNI plugin reads from standard input.
 
     `capabilities` holds the requested values, such as IPs or a MAC. A value goes into `runtimeConfig` if this plugin
@@ -86,12 +88,14 @@ def input_for(chain: Chain, plugin: Values, capabilities: Values, args: Values, 
     declared = {key: value for key, value in capabilities.items() if _declares(plugin, key)}
     if declared:
         conf["runtimeConfig"] = declared
-    undeclared = {key: capabilities[key] for key in BY_ARGUMENT if key in capabilities and not chain.takes(key)}
+    undeclared = {
+        key: capabilities[key] for key in BY_ARGUMENT if key in capabilities and not chain.has_capability(key)
+    }
     if args or undeclared:
         given = Fields(plugin).fields("args")
         conf["args"] = {**given.values, "cni": {**given.fields("cni").values, **undeclared, **args}}
-    if previous is not None:
-        conf["prevResult"] = previous
+    if previous_result is not None:
+        conf["prevResult"] = previous_result
     return json.dumps(conf).encode()
 
 

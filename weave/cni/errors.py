@@ -6,7 +6,7 @@ from enum import IntEnum
 from weave.errors import LocalError
 
 
-class Code(IntEnum):
+class ErrorCode(IntEnum):
     """Error codes of CNI 1.1.0; codes from 100 are specific to weave."""
 
     INCOMPATIBLE_VERSION = 1

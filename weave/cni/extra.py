@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, parse_address
-from weave.cni.chain import Chain, Values, read_chain
+from weave.cni.chain import PluginChain, Values, read_chain
 from weave.cni.reading import Fields, invalid
 from weave.cni.request import is_interface_name
 from weave.cni.result import read_result
@@ -19,14 +19,14 @@ _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
 @dataclass(frozen=True, slots=True)
-class ExtraInterface:
+class SecondaryInterface:
     """A request for a secondary interface in a container, with the CNI plugin chain that creates it."""
 
     interface: str
     """The interface name inside the container."""
     network: str
     """The network name: a NetworkAttachmentDefinition such as `shop/cameras`, or the name in the CNI config."""
-    chain: Chain
+    chain: PluginChain
     capabilities: Values = field(default_factory=dict, hash=False)
     """The requested capabilities: `ips`, `mac`, `portMappings`, `bandwidth` and others."""
     args: Values = field(default_factory=dict, hash=False)
@@ -40,19 +40,19 @@ class ExtraInterface:
         written = str(self.capabilities.get("mac", "")).lower().replace("-", ":")
         return written if _MAC.fullmatch(written) else ""
 
-    def cni_args(self, of_runtime: str) -> str:
+    def cni_args(self, runtime_args: str) -> str:
         """Return the container runtime's `CNI_ARGS`, with the MAC requested for this interface added.
 
         The macvlan plugin reads the MAC only from `CNI_ARGS` or `runtimeConfig`.
         """
         if not self.mac:
-            return of_runtime
-        kept = [pair for pair in of_runtime.split(";") if pair.partition("=")[0] not in ("", "IgnoreUnknown", "MAC")]
+            return runtime_args
+        kept = [pair for pair in runtime_args.split(";") if pair.partition("=")[0] not in ("", "IgnoreUnknown", "MAC")]
         return ";".join(["IgnoreUnknown=1", *kept, f"MAC={self.mac}"])
 
     @property
     def value(self) -> dict[str, object]:
-        """Serialise this request for a secondary interface as a JSON object; the inverse of `read_extra`."""
+        """Serialise this request for a secondary interface as JSON; the inverse of `read_secondary_interface`."""
         return {
             "interface": self.interface,
             "network": self.network,
@@ -63,30 +63,30 @@ class ExtraInterface:
         }
 
 
-def read_extra(top: Fields) -> ExtraInterface:
+def read_secondary_interface(root: Fields) -> SecondaryInterface:
     """Parse the JSON request for a container's secondary interface; raise `CniError` if it is invalid."""
-    interface = top.text("interface")
+    interface = root.text("interface")
     check_interface_name(interface)
-    chain = read_chain(Fields(top.fields("configuration").values), top.text("network"))
-    return ExtraInterface(
+    chain = read_chain(Fields(root.fields("configuration").values), root.text("network"))
+    return SecondaryInterface(
         interface,
-        top.text("network") or chain.name,
+        root.text("network") or chain.name,
         chain,
-        top.fields("capabilities").values,
-        top.fields("args").values,
-        read_gateways(top.texts("gateways")),
+        root.fields("capabilities").values,
+        root.fields("args").values,
+        read_gateways(root.texts("gateways")),
     )
 
 
 def read_gateways(texts: tuple[str, ...]) -> tuple[IPAddress, ...]:
     """Parse default gateway IPs; raise `CniError` if an IP is invalid, or if two are of the same address family."""
     try:
-        found = tuple(map(parse_address, texts))
+        gateways = tuple(map(parse_address, texts))
     except LocalError as exc:
         raise invalid(f"invalid gateway address: {exc}") from exc
-    if len({gateway.version for gateway in found}) < len(found):
+    if len({gateway.version for gateway in gateways}) < len(gateways):
         raise invalid(f"{', '.join(texts)}: only one default gateway per address family is allowed")
-    return found
+    return gateways
 
 
 def check_interface_name(name: str) -> None:
@@ -99,7 +99,13 @@ def check_interface_name(name: str) -> None:
 
 def addresses_in(result: Mapping[str, object], interface: str) -> tuple[tuple[str, ...], str]:
     """Extract an interface's CIDR addresses and MAC from a CNI result."""
-    found = read_result(Fields(result))
-    indexes = {index for index, item in enumerate(found.interfaces) if item.name == interface and item.sandbox}
-    mac = next((found.interfaces[index].mac for index in sorted(indexes)), "")
-    return tuple(str(item.interface) for item in found.addresses if item.index is None or item.index in indexes), mac
+    parsed = read_result(Fields(result))
+    indexes = {
+        index
+        for index, result_interface in enumerate(parsed.interfaces)
+        if result_interface.name == interface and result_interface.sandbox
+    }
+    mac = next((parsed.interfaces[index].mac for index in sorted(indexes)), "")
+    return tuple(
+        str(address.interface) for address in parsed.addresses if address.index is None or address.index in indexes
+    ), mac

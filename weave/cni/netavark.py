@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, ip_network, is_within, parse_address
-from weave.cni.netconf import MAX_MTU, Ipam, NetConf, RequestedAddress, network_name
+from weave.cni.netconf import MAX_MTU, IpamConf, NetConf, RequestedAddress, network_name
 from weave.cni.plan import CniSettings
 from weave.cni.reading import Fields, invalid
-from weave.cni.result import Result, ResultRoute
+from weave.cni.result import CniResult, ResultRoute
 from weave.cni.versions import NEWEST
 
 PLUGIN = "netavark"
@@ -21,8 +21,11 @@ CREATE = "CREATE"
 """The `CNI_COMMAND` with which the executable forwards `create`, which CNI lacks."""
 NETWORK_PREFIX = "podman/"
 """Precedes the network name in an attachment. CNI network names have no slash, so CNI GC never matches it."""
-MTU, NO_DEFAULT_ROUTE, NAMES = "mtu", "no_default_route", "names"
-GLOBAL, SCOPED = "global", "network"
+MTU = "mtu"
+NO_DEFAULT_ROUTE = "no_default_route"
+NAMES = "names"
+GLOBAL = "global"
+SCOPED = "network"
 COMPOSE_LABELS = frozenset({"com.docker.compose.project", "io.podman.compose.project"})
 PROTOCOLS = ("tcp", "udp", "sctp")
 MAX_PORT = 65535
@@ -69,7 +72,8 @@ def read_network(network: Fields, host: CniSettings) -> PodmanNetwork:
     mtu = options.text(MTU).strip() or "0"
     if not (mtu.isascii() and mtu.isdecimal() and int(mtu) <= MAX_MTU):
         raise invalid(f"the option {MTU}={mtu} should be a number of bytes")
-    is_internal, subnets = network.flag("internal") is True, _read_subnets(network, host)
+    is_internal = network.flag("internal") is True
+    subnets = _read_subnets(network, host)
     return PodmanNetwork(
         name=network_name(network.text("name")),
         subnets=subnets,
@@ -92,7 +96,7 @@ def _choice(options: Fields, key: str, choices: Sequence[str]) -> str:
 
 
 def _read_subnets(network: Fields, host: CniSettings) -> tuple[IPNetwork, ...]:
-    subnets = tuple(subnet for item in network.objects("subnets") if (subnet := item.network("subnet")) is not None)
+    subnets = tuple(subnet for entry in network.objects("subnets") if (subnet := entry.network("subnet")) is not None)
     for subnet in subnets:
         if not any(is_within(subnet, range_) for range_ in host.ranges):
             ranges = ", ".join(map(str, host.ranges)) or "none"
@@ -107,7 +111,8 @@ def _read_subnets(network: Fields, host: CniSettings) -> tuple[IPNetwork, ...]:
 
 def _read_routes(network: Fields) -> Iterator[ResultRoute]:
     for route in network.objects("routes"):
-        destination, metric = route.network("destination"), route.number("metric", (1 << 32) - 1)
+        destination = route.network("destination")
+        metric = route.number("metric", (1 << 32) - 1)
         if destination is None:
             raise invalid(f"{route.name('destination')} is missing")
         yield ResultRoute(destination, route.address("gateway"), {} if metric is None else {"priority": metric})
@@ -116,7 +121,7 @@ def _read_routes(network: Fields) -> Iterator[ResultRoute]:
 def created_network(network: Fields, host: CniSettings) -> dict[str, object]:
     """Return the network that Podman should store; raise `CniError` if weave cannot provide it."""
     parsed = read_network(network, host)
-    if any(item.has("gateway") or item.has("lease_range") for item in network.objects("subnets")):
+    if any(entry.has("gateway") or entry.has("lease_range") for entry in network.objects("subnets")):
         raise invalid("weave chooses the gateway and the addresses on each host; omit --gateway and --ip-range")
     if network.fields("ipam_options").text("driver") == "dhcp":
         raise invalid("weave allocates the addresses of its networks; omit --ipam-driver")
@@ -146,7 +151,8 @@ def created_network(network: Fields, host: CniSettings) -> dict[str, object]:
 
 def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_server: IPAddress | None) -> NetConf:
     """Translate a netavark `setup` request into a CNI configuration. The container's DNS names are not included."""
-    options, subnets = request.fields("network_options"), network.subnets or host.default_subnets
+    options = request.fields("network_options")
+    subnets = network.subnets or host.default_subnets
     static = [parse_address(text) for text in options.texts("static_ips")]
     for address in static:
         if not any(address in subnet for subnet in subnets):
@@ -154,7 +160,7 @@ def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_s
                 f"the static IP {address} is outside the network {network.name}; choose an address in "
                 f"{' or '.join(map(str, subnets))}"
             )
-    versions = sorted({item.version for item in static or subnets})
+    versions = sorted({requested.version for requested in static or subnets})
     routes = list(network.routes)
     if not network.has_default_route and dns_server is not None and dns_server.version in versions:
         routes.append(ResultRoute(ip_network(dns_server)))
@@ -168,14 +174,15 @@ def netconf_of(request: Fields, network: PodmanNetwork, host: CniSettings, dns_s
         is_default_gateway=network.has_default_route,
         ip_masq=not network.is_internal,
         weave_dns=True,
-        ipam=Ipam(subnets=network.subnets, routes=tuple(routes) or None),
+        ipam=IpamConf(subnets=network.subnets, routes=tuple(routes) or None),
         addresses=tuple(map(RequestedAddress, static)),
     )
 
 
 def names_of(request: Fields, network: PodmanNetwork) -> list[str]:
     """Return the DNS names of a container or pod, without the short container ID that Podman adds as an alias."""
-    name, short_id = request.text("container_name"), request.text("container_id")[:SHORT_ID_CHARACTERS]
+    name = request.text("container_name")
+    short_id = request.text("container_id")[:SHORT_ID_CHARACTERS]
     aliases = [alias for alias in request.fields("network_options").texts("aliases") if alias != short_id]
     if network.has_scoped_names and not network.is_isolated:
         aliases = [f"{alias.removesuffix('.')}.{network.name}" for alias in aliases]
@@ -184,27 +191,32 @@ def names_of(request: Fields, network: PodmanNetwork) -> list[str]:
 
 def read_port_mappings(request: Fields) -> tuple[PortMapping, ...]:
     """Return the published ports of a `setup` request; raise `CniError` if one is invalid."""
-    found = []
-    for item in request.objects("port_mappings"):
-        host_port, port = item.number("host_port", MAX_PORT) or 0, item.number("container_port", MAX_PORT) or 0
-        count, protocols = item.number("range", MAX_PORT) or 1, (item.text("protocol") or "tcp").split(",")
+    mappings = []
+    for mapping in request.objects("port_mappings"):
+        host_port = mapping.number("host_port", MAX_PORT) or 0
+        port = mapping.number("container_port", MAX_PORT) or 0
+        count = mapping.number("range", MAX_PORT) or 1
+        protocols = (mapping.text("protocol") or "tcp").split(",")
         if not host_port or not port or max(host_port, port) + count - 1 > MAX_PORT or set(protocols) - {*PROTOCOLS}:
             raise invalid(
                 f"cannot publish port {host_port}:{port}/{','.join(protocols)}: use ports from 1 to "
                 f"{MAX_PORT}, and one of {', '.join(PROTOCOLS)}"
             )
-        found += [PortMapping(protocol, item.address("host_ip"), host_port, port, count) for protocol in protocols]
-    if sum(mapping.count for mapping in found) > len(PROTOCOLS) * MAX_PORT:
+        mappings += [
+            PortMapping(protocol, mapping.address("host_ip"), host_port, port, count) for protocol in protocols
+        ]
+    if sum(mapping.count for mapping in mappings) > len(PROTOCOLS) * MAX_PORT:
         raise invalid(f"a container can publish at most {len(PROTOCOLS) * MAX_PORT} ports")
-    return tuple(found)
+    return tuple(mappings)
 
 
-def status_block(result: Result, network: PodmanNetwork) -> dict[str, object]:
+def status_block(result: CniResult, network: PodmanNetwork) -> dict[str, object]:
     """Translate the result of a CNI ADD into the response to a netavark `setup` request."""
-    interface, search = result.interfaces[-1], list(result.dns.search)
+    interface = result.interfaces[-1]
+    search = list(result.dns.search)
     subnets = [
-        {"ipnet": str(item.interface), **({"gateway": str(item.gateway)} if item.gateway else {})}
-        for item in result.addresses
+        {"ipnet": str(address.interface), **({"gateway": str(address.gateway)} if address.gateway else {})}
+        for address in result.addresses
     ]
     scoped = [f"{network.name}.{domain}" for domain in search if network.has_scoped_names or network.is_isolated]
     return {

@@ -13,7 +13,7 @@ from functools import lru_cache
 from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface
 from weave.cni.errors import CniError
 from weave.cni.reading import Fields, decode, invalid
-from weave.cni.result import NO_DNS, Dns, Result, ResultRoute, read_dns, read_result, read_route
+from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultRoute, read_dns, read_result, read_route
 from weave.cni.versions import OLDEST
 from weave.errors import LocalError
 
@@ -41,7 +41,7 @@ class RequestedAddress:
 
 
 @dataclass(frozen=True, slots=True)
-class Ipam:
+class IpamConf:
     """The `ipam` section of a CNI configuration."""
 
     type: str = ""
@@ -51,7 +51,7 @@ class Ipam:
     routes: tuple[ResultRoute, ...] | None = None
     """The container's routes; if None, the container gets a default route."""
     addresses: tuple[RequestedAddress, ...] = ()
-    unused: tuple[str, ...] = ()
+    unused_keys: tuple[str, ...] = ()
     """Keys of other IPAM plugins, which weave ignores."""
 
     @property
@@ -61,7 +61,7 @@ class Ipam:
 
 
 @dataclass(frozen=True, slots=True)
-class Rate:
+class RateLimitConf:
     """The bandwidth limit of one direction: the rate in bit/s and the burst size in bits; 0 means no limit."""
 
     rate: int = 0
@@ -72,9 +72,9 @@ class Rate:
 class Bandwidth:
     """The ingress and egress limits that the runtime passes in the CNI `bandwidth` capability."""
 
-    ingress: Rate = Rate()
+    ingress: RateLimitConf = RateLimitConf()
     """The limit for traffic to the container."""
-    egress: Rate = Rate()
+    egress: RateLimitConf = RateLimitConf()
 
     def __bool__(self) -> bool:
         """Return whether an ingress or egress bandwidth limit is set."""
@@ -97,15 +97,15 @@ class NetConf:
     """Register `POD.NAMESPACE.` under the weave domain."""
     weave_dns: bool = False
     """Make the runtime configure weave DNS as the container's resolver."""
-    ipam: Ipam = Ipam()
-    dns: Dns = NO_DNS
+    ipam: IpamConf = IpamConf()
+    dns: DnsSettings = NO_DNS
     addresses: tuple[RequestedAddress, ...] = ()
     mac: str = ""
     aliases: tuple[str, ...] = ()
     bandwidth: Bandwidth = Bandwidth()
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
-    previous: Result | None = None
-    valid: frozenset[tuple[str, str]] | None = None
+    previous_result: CniResult | None = None
+    valid_attachments: frozenset[tuple[str, str]] | None = None
     """The container and interface of each attachment that CNI GC must keep; None if the configuration has no list."""
 
 
@@ -114,8 +114,8 @@ def _version_of(data: bytes) -> str:
     try:
         return decode(data).text("cniVersion") or OLDEST
     except CniError:
-        found = _VERSION.search(data)
-        return OLDEST if found is None else found[1].decode()
+        match = _VERSION.search(data)
+        return OLDEST if match is None else match[1].decode()
 
 
 def read_version(data: bytes) -> str:
@@ -134,12 +134,13 @@ def read_deletion(data: bytes) -> NetConf:
         top = decode(data)
     except CniError:
         return NetConf(read_version(data), "")
-    name, ipam = top.values.get("name"), top.values.get("ipam")
+    name = top.values.get("name")
+    ipam = top.values.get("ipam")
     plugin = ipam.get("type") if isinstance(ipam, dict) else None
     return NetConf(
         read_version(data),
         name if isinstance(name, str) else "",
-        ipam=Ipam(plugin if isinstance(plugin, str) and _is_plugin_name(plugin) else ""),
+        ipam=IpamConf(plugin if isinstance(plugin, str) and _is_plugin_name(plugin) else ""),
     )
 
 
@@ -147,7 +148,8 @@ def read_deletion(data: bytes) -> NetConf:
 def _read_netconf(data: bytes) -> NetConf:
     top = decode(data)
     ipam = _read_ipam(top.fields("ipam"))
-    runtime, args = top.fields("runtimeConfig"), top.fields("args").fields("cni")
+    runtime = top.fields("runtimeConfig")
+    args = top.fields("args").fields("cni")
     return NetConf(
         version=top.text("cniVersion") or OLDEST,
         name=network_name(top.text("name")),
@@ -160,14 +162,14 @@ def _read_netconf(data: bytes) -> NetConf:
         pod_names=top.flag("podNames") is True,
         weave_dns=top.flag("weaveDNS") is True,
         ipam=ipam,
-        dns=_read_runtime_dns(runtime.fields("dns")).over(read_dns(top.fields("dns"))),
+        dns=_read_runtime_dns(runtime.fields("dns")).with_defaults(read_dns(top.fields("dns"))),
         addresses=_read_addresses(runtime, "ips") or _read_addresses(args, "ips") or ipam.addresses,
         mac=runtime.text("mac") or args.text("mac"),
         aliases=_read_aliases(runtime, top.text("name")),
         bandwidth=_read_bandwidth(runtime.fields("bandwidth")),
         labels=_read_labels(args),
-        previous=read_result(top.fields("prevResult")) if top.has("prevResult") else None,
-        valid=_read_valid(top),
+        previous_result=read_result(top.fields("prevResult")) if top.has("prevResult") else None,
+        valid_attachments=_read_valid_attachments(top),
     )
 
 
@@ -183,69 +185,72 @@ def network_name(name: str) -> str:
     return name
 
 
-def _read_ipam(fields: Fields) -> Ipam:
+def _read_ipam(fields: Fields) -> IpamConf:
     kind = fields.text("type")
     if kind:
         check_plugin_name(kind, "ipam.type")
-    if not Ipam(kind).is_weave:
-        return Ipam(kind)
+    if not IpamConf(kind).is_weave:
+        return IpamConf(kind)
     subnets = _one_of_each_family([fields.network("subnet"), fields.network("subnet6")], "ipam.subnet")
-    gateways = [item for item in (fields.address("gateway"), fields.address("gateway6")) if item is not None]
-    routes = tuple(read_route(item) for item in fields.objects("routes")) if fields.has("routes") else None
+    gateways = [gateway for gateway in (fields.address("gateway"), fields.address("gateway6")) if gateway is not None]
+    routes = tuple(read_route(route) for route in fields.objects("routes")) if fields.has("routes") else None
     unused = tuple(sorted(fields.name(key)[:80] for key in fields.values.keys() - _IPAM_KEYS))
-    return Ipam(kind, subnets, tuple(gateways), routes, _read_addresses(fields, "ips"), unused)
+    return IpamConf(kind, subnets, tuple(gateways), routes, _read_addresses(fields, "ips"), unused)
 
 
-def check_plugin_name(name: str, where: str) -> None:
-    """Raise `CniError` unless the plugin name is a plain file name. `where` is the JSON key for the error message."""
+def check_plugin_name(name: str, field_path: str) -> None:
+    """Raise `CniError` unless the plugin name is a plain file name.
+
+    `field_path` is the JSON key for the error message.
+    """
     if not name:
-        raise invalid(f"{where} is missing: specify the CNI plugin, such as macvlan")
+        raise invalid(f"{field_path} is missing: specify the CNI plugin, such as macvlan")
     if not _is_plugin_name(name):
-        raise invalid(f"{where} {name[:80]!r} should be the name of a plugin, without a path")
+        raise invalid(f"{field_path} {name[:80]!r} should be the name of a plugin, without a path")
 
 
 def _is_plugin_name(name: str) -> bool:
     return _BARE_NAME.fullmatch(name) is not None and name not in (".", "..")
 
 
-def _one_of_each_family(given: list[IPNetwork | None], what: str) -> tuple[IPNetwork, ...]:
-    found = [item for item in given if item is not None]
-    if len({item.version for item in found}) < len(found):
-        raise invalid(f"{what} and {what}6 must not be of the same address family")
-    return tuple(found)
+def _one_of_each_family(candidates: list[IPNetwork | None], subject: str) -> tuple[IPNetwork, ...]:
+    subnets = [subnet for subnet in candidates if subnet is not None]
+    if len({subnet.version for subnet in subnets}) < len(subnets):
+        raise invalid(f"{subject} and {subject}6 must not be of the same address family")
+    return tuple(subnets)
 
 
 def _read_addresses(fields: Fields, key: str) -> tuple[RequestedAddress, ...]:
-    return tuple(dict.fromkeys(parse_wanted(text, fields.name(key)) for text in fields.texts(key)))
+    return tuple(dict.fromkeys(parse_requested_address(text, fields.name(key)) for text in fields.texts(key)))
 
 
-def parse_wanted(text: str, where: str) -> RequestedAddress:
+def parse_requested_address(text: str, field_path: str) -> RequestedAddress:
     """Parse a requested static IP, with or without a prefix length."""
     try:
         if "/" not in text:
             return RequestedAddress(parse_address(text))
         interface = parse_interface(text)
     except LocalError as exc:
-        raise invalid(f"{where}: {exc}") from exc
+        raise invalid(f"{field_path}: {exc}") from exc
     return RequestedAddress(interface.ip, interface)
 
 
-def _read_runtime_dns(fields: Fields) -> Dns:
-    return Dns(fields.texts("servers"), "", fields.texts("searches"), fields.texts("options"))
+def _read_runtime_dns(fields: Fields) -> DnsSettings:
+    return DnsSettings(fields.texts("servers"), "", fields.texts("searches"), fields.texts("options"))
 
 
 def _read_bandwidth(fields: Fields) -> Bandwidth:
     return Bandwidth(_read_rate(fields, "ingress"), _read_rate(fields, "egress"))
 
 
-def _read_rate(fields: Fields, direction: str) -> Rate:
+def _read_rate(fields: Fields, direction: str) -> RateLimitConf:
     rate = fields.number(f"{direction}Rate", MAX_RATE_BITS) or 0
     burst = fields.number(f"{direction}Burst", MAX_RATE_BITS) or 0
     if bool(rate) != bool(burst):
         raise invalid(
             f"{fields.name(f'{direction}Rate')} and {fields.name(f'{direction}Burst')} should be given together"
         )
-    return Rate(rate, burst)
+    return RateLimitConf(rate, burst)
 
 
 def _read_aliases(runtime: Fields, network: str) -> tuple[str, ...]:
@@ -256,11 +261,13 @@ def _read_aliases(runtime: Fields, network: str) -> tuple[str, ...]:
 
 
 def _read_labels(args: Fields) -> dict[str, str]:
-    return {item.text("key"): item.text("value") for item in args.objects("labels")}
+    return {label.text("key"): label.text("value") for label in args.objects("labels")}
 
 
-def _read_valid(top: Fields) -> frozenset[tuple[str, str]] | None:
+def _read_valid_attachments(root: Fields) -> frozenset[tuple[str, str]] | None:
     key = "cni.dev/valid-attachments"
-    if not top.has(key):
+    if not root.has(key):
         return None
-    return frozenset((item.text("containerID"), item.text("ifname")) for item in top.objects(key, MAX_ATTACHMENTS))
+    return frozenset(
+        (attachment.text("containerID"), attachment.text("ifname")) for attachment in root.objects(key, MAX_ATTACHMENTS)
+    )

@@ -27,4 +27,7 @@ def read_configurations(directory: Path) -> Iterator[Fields]:
 
 def find_configuration(directory: Path, name: str) -> Fields | None:
     """Return the configuration of the network with this name."""
-    return next((found for found in read_configurations(directory) if found.values.get("name") == name), None)
+    return next(
+        (configuration for configuration in read_configurations(directory) if configuration.values.get("name") == name),
+        None,
+    )

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
-from weave.cni.errors import CniError, Code
-from weave.cni.netconf import NetConf, RequestedAddress, parse_wanted
+from weave.cni.errors import CniError, ErrorCode
+from weave.cni.netconf import NetConf, RequestedAddress, parse_requested_address
 from weave.cni.reading import invalid
 from weave.cni.request import CniCall
-from weave.cni.result import Result, ResultRoute, has_default_route
+from weave.cni.result import CniResult, ResultRoute, has_default_route
 from weave.labels import POD_NAME, POD_NAMESPACE, POD_UID
 
 POD_LABELS = {"K8S_POD_NAMESPACE": POD_NAMESPACE, "K8S_POD_NAME": POD_NAME, "K8S_POD_UID": POD_UID}
@@ -44,12 +44,12 @@ def address_requests_of(call: CniCall, host: CniSettings) -> tuple[AddressReques
     subnets = call.conf.ipam.subnets or host.default_subnets
     if chosen:
         return tuple(
-            SpecificAddress(wanted.interface or _completed(wanted.address, (*subnets, *host.default_subnets)))
+            SpecificAddress(wanted.interface or _with_prefix_length(wanted.address, (*subnets, *host.default_subnets)))
             for wanted in chosen
         )
     if not subnets:
         raise CniError(
-            Code.INVALID_CONFIG,
+            ErrorCode.INVALID_CONFIG,
             "this router has no IPAM (--ipalloc-range none); specify an address "
             "with the 'ips' capability, or an IPAM plugin in ipam.type",
         )
@@ -57,10 +57,14 @@ def address_requests_of(call: CniCall, host: CniSettings) -> tuple[AddressReques
 
 
 def _chosen_by_args(args: Mapping[str, str]) -> tuple[RequestedAddress, ...]:
-    return tuple(parse_wanted(text.strip(), "IP in CNI_ARGS") for text in args.get("IP", "").split(",") if text.strip())
+    return tuple(
+        parse_requested_address(text.strip(), "IP in CNI_ARGS")
+        for text in args.get("IP", "").split(",")
+        if text.strip()
+    )
 
 
-def _completed(address: IPAddress, subnets: Sequence[IPNetwork]) -> IPInterface:
+def _with_prefix_length(address: IPAddress, subnets: Sequence[IPNetwork]) -> IPInterface:
     """Return an IP address with the prefix length of the first subnet that contains the address."""
     for subnet in subnets:
         if address in subnet:
@@ -96,7 +100,8 @@ def pod_name_of(call: CniCall, host: CniSettings) -> str | None:
     Podman passes the container name as the pod name. nerdctl passes the container's host name, which Compose sets to
     the service name.
     """
-    pod, namespace = call.args.get("K8S_POD_NAME"), call.args.get("K8S_POD_NAMESPACE")
+    pod = call.args.get("K8S_POD_NAME")
+    namespace = call.args.get("K8S_POD_NAMESPACE")
     pod = pod or call.args.get("NERDCTL_CNI_DHCP_HOSTNAME")
     if not call.conf.pod_names or not pod or not host.domain:
         return None
@@ -134,13 +139,15 @@ def gateway_subnets(conf: NetConf, addresses: Sequence[AddressRequest], host: Cn
     return tuple(dict.fromkeys(subnet for subnet in in_range if subnet.version not in given))
 
 
-def routes_of(conf: NetConf, gateways: Mapping[int, IPAddress], previous: Result | None) -> tuple[ResultRoute, ...]:
+def routes_of(
+    conf: NetConf, gateways: Mapping[int, IPAddress], previous_result: CniResult | None
+) -> tuple[ResultRoute, ...]:
     """Return a container's routes. `gateways` are the default next hops for routes without a gateway."""
     if conf.ipam.routes is not None:
-        return completed(conf.ipam.routes, gateways)
+        return with_default_next_hops(conf.ipam.routes, gateways)
     if conf.is_default_gateway is False:
         return ()
-    before = () if previous is None else previous.routes
+    before = () if previous_result is None else previous_result.routes
     return tuple(
         ResultRoute(EVERYWHERE[family], gateways[family])
         for family in sorted(gateways)
@@ -148,7 +155,7 @@ def routes_of(conf: NetConf, gateways: Mapping[int, IPAddress], previous: Result
     )
 
 
-def beyond_the_link(routes: Sequence[ResultRoute], addresses: Sequence[AddressRequest]) -> tuple[ResultRoute, ...]:
+def off_link_routes(routes: Sequence[ResultRoute], addresses: Sequence[AddressRequest]) -> tuple[ResultRoute, ...]:
     """Filter out the connected routes of the container's subnets, because the kernel adds these routes."""
     subnets = [
         request.subnet if isinstance(request, AnyInSubnet) else request.interface.network for request in addresses
@@ -156,7 +163,7 @@ def beyond_the_link(routes: Sequence[ResultRoute], addresses: Sequence[AddressRe
     return tuple(route for route in routes if route.destination not in subnets or route.options)
 
 
-def completed(routes: Sequence[ResultRoute], gateways: Mapping[int, IPAddress]) -> tuple[ResultRoute, ...]:
+def with_default_next_hops(routes: Sequence[ResultRoute], gateways: Mapping[int, IPAddress]) -> tuple[ResultRoute, ...]:
     """Fill in each route's missing next hop with the gateway of the same address family, if any."""
     return tuple(
         ResultRoute(route.destination, route.gateway or gateways.get(route.destination.version), route.options)

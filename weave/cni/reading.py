@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn, TypeVar
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface, parse_network
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 from weave.errors import LocalError
 
 T = TypeVar("T")
@@ -23,31 +23,31 @@ def decode(data: bytes) -> "Fields":
     try:
         value = json.loads(data.decode("utf-8"), parse_constant=_refuse_constant)
     except (ValueError, RecursionError) as exc:
-        raise CniError(Code.UNDECODABLE, f"the network configuration is not JSON: {str(exc)[:200]}") from exc
+        raise CniError(ErrorCode.UNDECODABLE, f"the network configuration is not JSON: {str(exc)[:200]}") from exc
     if not isinstance(value, dict):
-        raise CniError(Code.UNDECODABLE, "the network configuration is not a JSON object")
+        raise CniError(ErrorCode.UNDECODABLE, "the network configuration is not a JSON object")
     return Fields(value)
 
 
-def _refuse_constant(word: str) -> NoReturn:
-    raise ValueError(f"{word} is not JSON")
+def _refuse_constant(constant: str) -> NoReturn:
+    raise ValueError(f"{constant} is not JSON")
 
 
 def invalid(message: str) -> CniError:
     """Return the error for a configuration that cannot be used."""
-    return CniError(Code.INVALID_CONFIG, message)
+    return CniError(ErrorCode.INVALID_CONFIG, message)
 
 
 class Fields:
     """One JSON object, read key by key; `where` is its name in error messages."""
 
-    def __init__(self, values: Mapping[str, object], where: str = "") -> None:
+    def __init__(self, values: Mapping[str, object], field_path: str = "") -> None:
         self.values = values
-        self._where = where
+        self._field_path = field_path
 
     def name(self, key: str) -> str:
         """Return the full path of a JSON key, such as `ipam.type`, for error messages."""
-        return f"{self._where}.{key}" if self._where else key
+        return f"{self._field_path}.{key}" if self._field_path else key
 
     def has(self, key: str) -> bool:
         """Return whether the key has a value."""
@@ -55,7 +55,7 @@ class Fields:
 
     def without(self, key: str) -> "Fields":
         """Return a copy of this object that lacks a key."""
-        return Fields({name: value for name, value in self.values.items() if name != key}, self._where)
+        return Fields({name: value for name, value in self.values.items() if name != key}, self._field_path)
 
     def text(self, key: str) -> str:
         """Return the string value of a JSON key; empty if the key is absent."""
@@ -73,13 +73,13 @@ class Fields:
             raise invalid(f"{self.name(key)} should be true or false")
         return value
 
-    def number(self, key: str, most: int) -> int | None:
-        """Return a whole number from 0 to `most`, None if the key is absent."""
+    def number(self, key: str, maximum: int) -> int | None:
+        """Return a whole number from 0 to `maximum`, None if the key is absent."""
         value = self.values.get(key)
         if value is None:
             return None
-        if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= most:
-            raise invalid(f"{self.name(key)} must be an integer from 0 to {most}")
+        if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= maximum:
+            raise invalid(f"{self.name(key)} must be an integer from 0 to {maximum}")
         return value
 
     def fields(self, key: str) -> "Fields":
@@ -93,19 +93,19 @@ class Fields:
 
     def texts(self, key: str) -> tuple[str, ...]:
         """Return a list of strings, empty if the key is absent."""
-        found = []
-        for number, item in enumerate(self._list(key)):
-            found.append(Fields({"": item}, f"{self.name(key)}[{number}]").text(""))
-        return tuple(found)
+        texts = []
+        for number, element in enumerate(self._list(key)):
+            texts.append(Fields({"": element}, f"{self.name(key)}[{number}]").text(""))
+        return tuple(texts)
 
-    def objects(self, key: str, most: int = MAX_ITEMS) -> list["Fields"]:
-        """Return the JSON objects listed under a key; empty if the key is absent. More than `most` is an error."""
-        found = []
-        for number, item in enumerate(self._list(key, most)):
-            if not isinstance(item, dict):
+    def objects(self, key: str, maximum: int = MAX_ITEMS) -> list["Fields"]:
+        """Return the JSON objects listed under a key; empty if the key is absent. More than `maximum` is an error."""
+        objects = []
+        for number, element in enumerate(self._list(key, maximum)):
+            if not isinstance(element, dict):
                 raise invalid(f"{self.name(key)}[{number}] should be an object")
-            found.append(Fields(item, f"{self.name(key)}[{number}]"))
-        return found
+            objects.append(Fields(element, f"{self.name(key)}[{number}]"))
+        return objects
 
     def address(self, key: str) -> IPAddress | None:
         """Parse the value of a JSON key as an IP address; None if the key is absent."""
@@ -128,10 +128,10 @@ class Fields:
         except LocalError as exc:
             raise invalid(f"{self.name(key)}: {exc}") from exc
 
-    def _list(self, key: str, most: int = MAX_ITEMS) -> Sequence[object]:
+    def _list(self, key: str, maximum: int = MAX_ITEMS) -> Sequence[object]:
         value = self.values.get(key)
         if value is None:
             return ()
-        if not isinstance(value, list) or len(value) > most:
-            raise invalid(f"{self.name(key)} should be a list of up to {most} items")
+        if not isinstance(value, list) or len(value) > maximum:
+            raise invalid(f"{self.name(key)} should be a list of up to {maximum} items")
         return value

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 from weave.cni.netconf import NetConf, read_deletion, read_netconf, read_version
 from weave.cni.versions import is_known, require
 from weave.errors import LocalError
@@ -47,7 +47,7 @@ _NEEDS: Mapping[Verb, tuple[str, ...]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class RawCniRequest:
     """A raw CNI request: the environment variables and standard input of the plugin executable."""
 
     environment: Mapping[str, str]
@@ -68,10 +68,10 @@ class CniCall:
     path: tuple[str, ...]
     """The directories in `CNI_PATH`."""
     conf: NetConf
-    request: Request
+    request: RawCniRequest
 
 
-def decode_request(body: bytes) -> Request:
+def decode_request(body: bytes) -> RawCniRequest:
     """Decode the request that a CNI plugin executable sent; raise `LocalError` if it is malformed."""
     environment: dict[str, str] = {}
     offset = 0
@@ -79,16 +79,17 @@ def decode_request(body: bytes) -> Request:
         end = body.find(b"\0", offset)
         if end < 0:
             raise LocalError("malformed CNI request: the list of environment variables lacks its terminating NUL")
-        item, offset = body[offset:end], end + 1
-        if not item:
-            return Request(environment, body[offset:])
-        name, equals, value = item.decode("utf-8", "replace").partition("=")
+        entry = body[offset:end]
+        offset = end + 1
+        if not entry:
+            return RawCniRequest(environment, body[offset:])
+        name, equals, value = entry.decode("utf-8", "replace").partition("=")
         if not equals or not name.startswith(PREFIX) or name in environment or len(environment) == MAX_VARIABLES:
             raise LocalError(f"malformed CNI request: expected at most {MAX_VARIABLES} unique CNI_* variables")
         environment[name] = value
 
 
-def read_call(request: Request) -> CniCall:
+def read_call(request: RawCniRequest) -> CniCall:
     """Validate a CNI request; raise `CniError` if it is invalid."""
     verb = _read_verb(request.environment)
     if verb is Verb.VERSION:
@@ -104,7 +105,7 @@ def read_call(request: Request) -> CniCall:
     return _call(verb, request, conf)
 
 
-def read_variables(request: Request, conf: NetConf) -> CniCall:
+def read_variables(request: RawCniRequest, conf: NetConf) -> CniCall:
     """Build a CNI call from a request's environment variables; raise `CniError` if they are invalid.
 
     This function is for requests whose standard input is not a CNI configuration. It uses `conf` instead.
@@ -114,9 +115,9 @@ def read_variables(request: Request, conf: NetConf) -> CniCall:
     return _call(verb, request, conf)
 
 
-def _call(verb: Verb, request: Request, conf: NetConf) -> CniCall:
+def _call(verb: Verb, request: RawCniRequest, conf: NetConf) -> CniCall:
     get = request.environment.get
-    path = tuple(item for item in get("CNI_PATH", "").split(":") if item)
+    path = tuple(directory for directory in get("CNI_PATH", "").split(":") if directory)
     return CniCall(
         verb,
         get("CNI_CONTAINERID", ""),
@@ -133,7 +134,7 @@ def _read_verb(environment: Mapping[str, str]) -> Verb:
     word = environment.get("CNI_COMMAND", "")
     if not word:
         raise CniError(
-            Code.INVALID_ENVIRONMENT,
+            ErrorCode.INVALID_ENVIRONMENT,
             "the environment lacks CNI_COMMAND",
             "container runtimes call this program; to attach a container by hand, use `weave attach`",
         )
@@ -141,7 +142,7 @@ def _read_verb(environment: Mapping[str, str]) -> Verb:
         return Verb(word)
     except ValueError:
         raise CniError(
-            Code.INVALID_ENVIRONMENT,
+            ErrorCode.INVALID_ENVIRONMENT,
             f"CNI_COMMAND {word[:32]!r} is not supported; use one of {', '.join(verb.value for verb in Verb)}",
         ) from None
 
@@ -150,19 +151,20 @@ def _check_environment(verb: Verb, environment: Mapping[str, str]) -> None:
     """Raise one `CniError` that lists all missing CNI environment variables, or else names a malformed variable."""
     missing = [name for name in _NEEDS[verb] if not environment.get(name)]
     if missing:
-        raise CniError(Code.INVALID_ENVIRONMENT, f"the environment lacks {', '.join(missing)}")
-    container, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
+        raise CniError(ErrorCode.INVALID_ENVIRONMENT, f"the environment lacks {', '.join(missing)}")
+    container = environment.get("CNI_CONTAINERID", "")
+    interface = environment.get("CNI_IFNAME", "")
     if "CNI_CONTAINERID" in _NEEDS[verb] and not (
         _CONTAINER.fullmatch(container) and len(container) <= MAX_CONTAINER_CHARACTERS
     ):
         raise CniError(
-            Code.INVALID_ENVIRONMENT,
+            ErrorCode.INVALID_ENVIRONMENT,
             f"CNI_CONTAINERID {container[:80]!r} should begin with a "
             f"letter or digit, and have up to {MAX_CONTAINER_CHARACTERS} letters, digits, '_', '.' and '-'",
         )
     if "CNI_IFNAME" in _NEEDS[verb] and not is_interface_name(interface):
         raise CniError(
-            Code.INVALID_ENVIRONMENT,
+            ErrorCode.INVALID_ENVIRONMENT,
             f"CNI_IFNAME {interface[:32]!r} should be up to 15 characters with no space, '/' or ':'",
         )
 
@@ -174,5 +176,5 @@ def is_interface_name(name: str) -> bool:
 
 def parse_args(text: str) -> dict[str, str]:
     """Return the pairs in `CNI_ARGS`, `KEY=value;KEY=value`; ignore anything else."""
-    pairs = (item.partition("=") for item in text.split(";"))
+    pairs = (pair.partition("=") for pair in text.split(";"))
     return {key: value for key, equals, value in pairs if equals}

@@ -18,7 +18,7 @@ _ROUTE_OPTIONS = ("mtu", "advmss", "priority", "table", "scope")
 
 
 @dataclass(frozen=True, slots=True)
-class Interface:
+class ResultInterface:
     """An interface that a CNI plugin created: in the container if `sandbox` is set, otherwise on the host."""
 
     name: str
@@ -48,7 +48,7 @@ class ResultRoute:
 
 
 @dataclass(frozen=True, slots=True)
-class Dns:
+class DnsSettings:
     """The DNS settings of a container."""
 
     nameservers: tuple[str, ...] = ()
@@ -56,9 +56,9 @@ class Dns:
     search: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
 
-    def over(self, other: "Dns") -> "Dns":
+    def with_defaults(self, other: "DnsSettings") -> "DnsSettings":
         """Return these DNS settings, with empty fields filled in from `other`."""
-        return Dns(
+        return DnsSettings(
             self.nameservers or other.nameservers,
             self.domain or other.domain,
             self.search or other.search,
@@ -66,125 +66,129 @@ class Dns:
         )
 
 
-NO_DNS = Dns()
+NO_DNS = DnsSettings()
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class CniResult:
     """The result of a CNI plugin: interfaces, addresses, routes and DNS settings."""
 
-    interfaces: tuple[Interface, ...] = ()
+    interfaces: tuple[ResultInterface, ...] = ()
     addresses: tuple[ResultAddress, ...] = ()
     routes: tuple[ResultRoute, ...] = ()
-    dns: Dns = NO_DNS
+    dns: DnsSettings = NO_DNS
 
-    def followed_by(self, later: "Result") -> "Result":
+    def merged_with(self, later: "CniResult") -> "CniResult":
         """Merge this result with the result of a later plugin in the chain."""
         moved = tuple(
-            item if item.index is None else replace(item, index=item.index + len(self.interfaces))
-            for item in later.addresses
+            address if address.index is None else replace(address, index=address.index + len(self.interfaces))
+            for address in later.addresses
         )
-        return Result(
+        return CniResult(
             (*self.interfaces, *later.interfaces),
             (*self.addresses, *moved),
             (*self.routes, *later.routes),
-            later.dns.over(self.dns),
+            later.dns.with_defaults(self.dns),
         )
 
 
 # -- reading -----------------------------------------------------------------------------------------------------------
 
 
-def read_result(fields: Fields) -> Result:
+def read_result(fields: Fields) -> CniResult:
     """Parse a result of any CNI version; raise `CniError` if it is invalid."""
     if fields.has("ip4") or fields.has("ip6"):
-        return _read_oldest(fields)
+        return _read_legacy(fields)
     interfaces = tuple(
-        Interface(
-            item.text("name"),
-            item.text("mac"),
-            item.number("mtu", MAX_NUMBER) or 0,
-            item.text("sandbox"),
-            item.text("socketPath"),
-            item.text("pciID"),
+        ResultInterface(
+            entry.text("name"),
+            entry.text("mac"),
+            entry.number("mtu", MAX_NUMBER) or 0,
+            entry.text("sandbox"),
+            entry.text("socketPath"),
+            entry.text("pciID"),
         )
-        for item in fields.objects("interfaces")
+        for entry in fields.objects("interfaces")
     )
     addresses = tuple(
-        ResultAddress(_needed(item, "address"), item.address("gateway"), _index(item, len(interfaces)))
-        for item in fields.objects("ips")
+        ResultAddress(_required_interface(entry, "address"), entry.address("gateway"), _index(entry, len(interfaces)))
+        for entry in fields.objects("ips")
     )
-    return Result(interfaces, addresses, _read_routes(fields), read_dns(fields.fields("dns")))
+    return CniResult(interfaces, addresses, _read_routes(fields), read_dns(fields.fields("dns")))
 
 
-def _index(item: Fields, count: int) -> int | None:
-    index = item.number("interface", MAX_NUMBER)
+def _index(entry: Fields, count: int) -> int | None:
+    index = entry.number("interface", MAX_NUMBER)
     if index is not None and index >= count:
-        raise invalid(f"{item.name('interface')} is {index}, but there are {count} interfaces")
+        raise invalid(f"{entry.name('interface')} is {index}, but there are {count} interfaces")
     return index
 
 
-def _read_oldest(fields: Fields) -> Result:
-    found = [fields.fields(key) for key in ("ip4", "ip6") if fields.has(key)]
-    addresses = tuple(ResultAddress(_needed(item, "ip"), item.address("gateway")) for item in found)
-    routes = tuple(route for item in found for route in _read_routes(item))
-    return Result((), addresses, routes, read_dns(fields.fields("dns")))
+def _read_legacy(fields: Fields) -> CniResult:
+    sections = [fields.fields(key) for key in ("ip4", "ip6") if fields.has(key)]
+    addresses = tuple(
+        ResultAddress(_required_interface(section, "ip"), section.address("gateway")) for section in sections
+    )
+    routes = tuple(route for section in sections for route in _read_routes(section))
+    return CniResult((), addresses, routes, read_dns(fields.fields("dns")))
 
 
-def _needed(item: Fields, key: str) -> IPInterface:
-    found = item.interface(key)
-    if found is None:
-        raise invalid(f"{item.name(key)} is missing")
-    return found
+def _required_interface(entry: Fields, key: str) -> IPInterface:
+    interface = entry.interface(key)
+    if interface is None:
+        raise invalid(f"{entry.name(key)} is missing")
+    return interface
 
 
 def _read_routes(fields: Fields) -> tuple[ResultRoute, ...]:
-    return tuple(read_route(item) for item in fields.objects("routes"))
+    return tuple(read_route(entry) for entry in fields.objects("routes"))
 
 
-def read_route(item: Fields) -> ResultRoute:
+def read_route(entry: Fields) -> ResultRoute:
     """Return a route from a result or a configuration."""
-    destination = item.network("dst")
+    destination = entry.network("dst")
     if destination is None:
-        raise invalid(f"{item.name('dst')} is missing")
-    gateway = item.address("gw")
+        raise invalid(f"{entry.name('dst')} is missing")
+    gateway = entry.address("gw")
     if gateway is not None and gateway.version != destination.version:
-        raise invalid(f"{item.name('gw')} {gateway} is not in the same address family as {destination}")
-    options = {key: item.number(key, MAX_NUMBER) for key in _ROUTE_OPTIONS}
+        raise invalid(f"{entry.name('gw')} {gateway} is not in the same address family as {destination}")
+    options = {key: entry.number(key, MAX_NUMBER) for key in _ROUTE_OPTIONS}
     return ResultRoute(destination, gateway, {key: value for key, value in options.items() if value})
 
 
-def read_dns(fields: Fields) -> Dns:
+def read_dns(fields: Fields) -> DnsSettings:
     """Parse the DNS settings in a CNI result or configuration."""
-    return Dns(fields.texts("nameservers"), fields.text("domain"), fields.texts("search"), fields.texts("options"))
+    return DnsSettings(
+        fields.texts("nameservers"), fields.text("domain"), fields.texts("search"), fields.texts("options")
+    )
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------
 
 
-def result_value(result: Result, version: str) -> dict[str, object]:
+def result_value(result: CniResult, version: str) -> dict[str, object]:
     """Encode a result as JSON for one CNI version, omitting the fields that this version does not define."""
     body: dict[str, object] = {"cniVersion": version}
     if not versions.has_interfaces(version):
-        body |= _oldest_value(result)
+        body |= _legacy_value(result)
     else:
         if result.interfaces:
-            body["interfaces"] = [_interface_value(item, version) for item in result.interfaces]
-        body["ips"] = [_address_value(item, version) for item in result.addresses]
+            body["interfaces"] = [_interface_value(interface, version) for interface in result.interfaces]
+        body["ips"] = [_address_value(address, version) for address in result.addresses]
         if result.routes:
-            body["routes"] = [_route_value(item, version) for item in result.routes]
+            body["routes"] = [_route_value(route, version) for route in result.routes]
     return {**body, "dns": dns_value(result.dns)}
 
 
-def _oldest_value(result: Result) -> dict[str, object]:
+def _legacy_value(result: CniResult) -> dict[str, object]:
     """Return the result in the legacy `ip4`/`ip6` format: the first address and the routes of each family."""
     body: dict[str, object] = {}
     for family in (4, 6):
-        found = [item for item in result.addresses if item.interface.version == family]
-        if found:
+        addresses = [address for address in result.addresses if address.interface.version == family]
+        if addresses:
             body[f"ip{family}"] = {
-                "ip": str(found[0].interface),
-                **({"gateway": str(found[0].gateway)} if found[0].gateway is not None else {}),
+                "ip": str(addresses[0].interface),
+                **({"gateway": str(addresses[0].gateway)} if addresses[0].gateway is not None else {}),
                 "routes": [
                     _route_value(route, versions.OLDEST)
                     for route in result.routes
@@ -194,21 +198,21 @@ def _oldest_value(result: Result) -> dict[str, object]:
     return body
 
 
-def _interface_value(item: Interface, version: str) -> dict[str, object]:
-    details = {"mtu": item.mtu, "socketPath": item.socket_path, "pciID": item.pci_id}
+def _interface_value(interface: ResultInterface, version: str) -> dict[str, object]:
+    details = {"mtu": interface.mtu, "socketPath": interface.socket_path, "pciID": interface.pci_id}
     return {
-        "name": item.name,
-        **_present({"mac": item.mac}),
-        **(_present(details) if versions.has_details(version) else {}),
-        **_present({"sandbox": item.sandbox}),
+        "name": interface.name,
+        **_without_empty({"mac": interface.mac}),
+        **(_without_empty(details) if versions.has_details(version) else {}),
+        **_without_empty({"sandbox": interface.sandbox}),
     }
 
 
-def _address_value(item: ResultAddress, version: str) -> dict[str, object]:
-    family = {"version": str(item.interface.version)} if versions.has_family(version) else {}
-    index = {} if item.index is None else {"interface": item.index}
-    gateway = {} if item.gateway is None else {"gateway": str(item.gateway)}
-    return {**family, **index, "address": str(item.interface), **gateway}
+def _address_value(address: ResultAddress, version: str) -> dict[str, object]:
+    family = {"version": str(address.interface.version)} if versions.has_family(version) else {}
+    index = {} if address.index is None else {"interface": address.index}
+    gateway = {} if address.gateway is None else {"gateway": str(address.gateway)}
+    return {**family, **index, "address": str(address.interface), **gateway}
 
 
 def _route_value(route: ResultRoute, version: str) -> dict[str, object]:
@@ -216,9 +220,9 @@ def _route_value(route: ResultRoute, version: str) -> dict[str, object]:
     return {"dst": str(route.destination), **gateway, **(route.options if versions.has_details(version) else {})}
 
 
-def dns_value(dns: Dns) -> dict[str, object]:
+def dns_value(dns: DnsSettings) -> dict[str, object]:
     """Encode DNS settings as a JSON object."""
-    return _present(
+    return _without_empty(
         {
             "nameservers": list(dns.nameservers),
             "domain": dns.domain,
@@ -228,7 +232,7 @@ def dns_value(dns: Dns) -> dict[str, object]:
     )
 
 
-def _present(values: Mapping[str, object]) -> dict[str, object]:
+def _without_empty(values: Mapping[str, object]) -> dict[str, object]:
     return {key: value for key, value in values.items() if value}
 
 

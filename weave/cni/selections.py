@@ -40,7 +40,7 @@ class BadSelection(LocalError):  # noqa: N818 - named after the annotation
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class NetworkSelection:
     """One network that a pod selects."""
 
     namespace: str
@@ -57,22 +57,22 @@ class Selection:
         return f"{self.namespace}/{self.name}" if self.namespace else self.name
 
 
-def read_selections(text: str, namespace: str) -> tuple[Selection, ...]:
+def read_selections(text: str, namespace: str) -> tuple[NetworkSelection, ...]:
     """Parse a network selection annotation. Unqualified network names default to `namespace`."""
     try:
-        found = (
+        selections = (
             _from_json(text, namespace)
             if any(sign in text for sign in '[{"')
-            else tuple(_from_word(word.strip(), namespace) for word in text.split(",") if word.strip())
+            else tuple(_from_short_form(word.strip(), namespace) for word in text.split(",") if word.strip())
         )
     except CniError as exc:
         raise BadSelection(str(exc)) from exc
-    if len(found) > MAX_NETWORKS:
-        raise BadSelection(f"the pod selects {len(found)} networks; the limit is {MAX_NETWORKS}")
-    return found
+    if len(selections) > MAX_NETWORKS:
+        raise BadSelection(f"the pod selects {len(selections)} networks; the limit is {MAX_NETWORKS}")
+    return selections
 
 
-def interface_names(selections: Sequence[Selection]) -> list[str]:
+def interface_names(selections: Sequence[NetworkSelection]) -> list[str]:
     """Return the interface name for each network that a pod selects. The default for the Nth network is `netN`."""
     names: list[str] = []
     for number, selection in enumerate(selections, 1):
@@ -86,66 +86,68 @@ def interface_names(selections: Sequence[Selection]) -> list[str]:
     return names
 
 
-def _from_word(word: str, namespace: str) -> Selection:
-    path, at, interface = word.partition("@")
+def _from_short_form(text: str, namespace: str) -> NetworkSelection:
+    path, at, interface = text.partition("@")
     if at:
         check_interface_name(interface)
     first, slash, name = path.partition("/")
-    return Selection(_name(first, word) if slash else namespace, _name(name if slash else first, word), interface)
+    return NetworkSelection(
+        _name(first, text) if slash else namespace, _name(name if slash else first, text), interface
+    )
 
 
-def _name(name: str, word: str) -> str:
+def _name(name: str, text: str) -> str:
     if not _NAME.fullmatch(name):
         raise BadSelection(
-            f"{word[:80]!r} is not a network; write NAME, NAMESPACE/NAME or NAMESPACE/NAME@INTERFACE, in lower case"
+            f"{text[:80]!r} is not a network; write NAME, NAMESPACE/NAME or NAMESPACE/NAME@INTERFACE, in lower case"
         )
     return name
 
 
-def _from_json(text: str, namespace: str) -> tuple[Selection, ...]:
+def _from_json(text: str, namespace: str) -> tuple[NetworkSelection, ...]:
     try:
         value = json.loads(text)
     except (ValueError, RecursionError) as exc:
         raise BadSelection(f"the value is not valid JSON: {exc}") from exc
     if not isinstance(value, list):
         raise BadSelection('its JSON should be a list of networks, like [{"name": "cameras"}]')
-    return tuple(_from_fields(item, namespace) for item in Fields({"networks": value}).objects("networks"))
+    return tuple(_from_fields(entry, namespace) for entry in Fields({"networks": value}).objects("networks"))
 
 
-def _from_fields(item: Fields, namespace: str) -> Selection:
-    name = item.text("name")
+def _from_fields(entry: Fields, namespace: str) -> NetworkSelection:
+    name = entry.text("name")
     if not name:
-        raise BadSelection(f"{item.name('name')} is missing")
-    interface = item.text("interface") or item.text("interfaceRequest")
+        raise BadSelection(f"{entry.name('name')} is missing")
+    interface = entry.text("interface") or entry.text("interfaceRequest")
     if interface:
         check_interface_name(interface)
-    _check_addresses(item)
-    gateways = item.texts("default-route")
+    _check_addresses(entry)
+    gateways = entry.texts("default-route")
     read_gateways(gateways)
-    capabilities = {capability: item.values[key] for key, capability in CAPABILITIES.items() if item.values.get(key)}
-    given = item.text("namespace")
-    return Selection(
+    capabilities = {capability: entry.values[key] for key, capability in CAPABILITIES.items() if entry.values.get(key)}
+    given = entry.text("namespace")
+    return NetworkSelection(
         _name(given, given) if given else namespace,
         _name(name, name),
         interface,
         capabilities,
-        item.fields("cni-args").values,
+        entry.fields("cni-args").values,
         gateways,
     )
 
 
-def _check_addresses(item: Fields) -> None:
+def _check_addresses(entry: Fields) -> None:
     """Validate the IPs, MAC, port mappings and bandwidth in a pod's network selection.
 
     The CNI plugins would reject invalid values later, but with unclear error messages.
     """
-    for text in item.texts("ips"):
+    for text in entry.texts("ips"):
         try:
             parse_interface(text) if "/" in text else parse_address(text)
         except LocalError as exc:
-            raise BadSelection(f"{item.name('ips')}: {exc}") from exc
-    mac = item.text("mac")
+            raise BadSelection(f"{entry.name('ips')}: {exc}") from exc
+    mac = entry.text("mac")
     if mac and not _MAC.fullmatch(mac):
-        raise BadSelection(f"{item.name('mac')} {mac[:40]!r} is not a MAC address; write it like 02:42:ac:11:00:02")
-    item.objects("portMappings")
-    item.fields("bandwidth")
+        raise BadSelection(f"{entry.name('mac')} {mac[:40]!r} is not a MAC address; write it like 02:42:ac:11:00:02")
+    entry.objects("portMappings")
+    entry.fields("bandwidth")

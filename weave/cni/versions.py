@@ -1,12 +1,15 @@
 """The versions of the CNI specification, and the features of each."""
 
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 
 VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 """All versions, the oldest first; a configuration may request any of them."""
-OLDEST, NEWEST = VERSIONS[0], VERSIONS[-1]
-_FIRST_WITH_INTERFACES, _FIRST_WITH_CHECK = "0.3.0", "0.4.0"
-_FIRST_WITHOUT_FAMILY, _FIRST_WITH_DETAILS = "1.0.0", "1.1.0"
+OLDEST = VERSIONS[0]
+NEWEST = VERSIONS[-1]
+_FIRST_WITH_INTERFACES = "0.3.0"
+_FIRST_WITH_CHECK = "0.4.0"
+_FIRST_WITHOUT_FAMILY = "1.0.0"
+_FIRST_WITH_DETAILS = "1.1.0"
 
 
 def is_known(version: str) -> bool:
@@ -18,14 +21,15 @@ def require(version: str, verb: str) -> None:
     """Raise `CniError` if this CNI version does not support this operation."""
     if not is_known(version):
         raise CniError(
-            Code.INCOMPATIBLE_VERSION,
+            ErrorCode.INCOMPATIBLE_VERSION,
             f"cniVersion {version[:32]!r} is not supported",
             f"supported versions: {', '.join(VERSIONS)}",
         )
     first = {"CHECK": _FIRST_WITH_CHECK, "GC": _FIRST_WITH_DETAILS, "STATUS": _FIRST_WITH_DETAILS}.get(verb, OLDEST)
     if not _at_least(version, first):
         raise CniError(
-            Code.INCOMPATIBLE_VERSION, f"{verb} needs cniVersion {first} or newer, but the configuration has {version}"
+            ErrorCode.INCOMPATIBLE_VERSION,
+            f"{verb} needs cniVersion {first} or newer, but the configuration has {version}",
         )
 
 

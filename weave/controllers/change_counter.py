@@ -19,7 +19,7 @@ class ChangeCounter:
         self._advanced.set()
         self._advanced = trio.Event()
 
-    async def beyond(self, generation: int | None) -> int:
+    async def wait_for_change(self, generation: int | None) -> int:
         """Return the current generation as soon as it differs from `generation`."""
         while self._current == generation:
             await self._advanced.wait()

@@ -156,19 +156,21 @@ class ComponentRegistry:
 
     def findings(self) -> list[FindingReport]:
         """Return the findings of all components for `weave check`."""
-        return [item for component in self.components for item in component.findings()]
+        return [finding for component in self.components for finding in component.findings()]
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""
-        return [item for component in self.components for item in component.virtual_servers()]
+        return [server for component in self.components for server in component.virtual_servers()]
 
     def imported_at(self, address: IPAddress) -> VirtualServer | None:
         """Return the imported service that has this ClusterSet IP, if any. The status report lists no such services."""
-        return next((item for item in self.virtual_servers() if item.is_imported and item.address == address), None)
+        return next(
+            (server for server in self.virtual_servers() if server.is_imported and server.address == address), None
+        )
 
     def explain(self, client: EndpointReport | None, destination: IPAddress) -> list[StepReport]:
         """Ask each component why a client cannot reach `destination`, and return all their explanations."""
-        return [item for component in self.components for item in component.explain(client, destination)]
+        return [step for component in self.components for step in component.explain(client, destination)]
 
     def locate(self, address: IPAddress) -> EndpointReport | None:
         """Return the endpoint of an address that the status report does not list; None if no component knows one."""
@@ -200,25 +202,26 @@ class ComponentRegistry:
 def _reconciler_metrics() -> Iterator[Sample]:
     """Yield the metrics of the reconcile loops, labelled by name. The counts of loops with the same name are summed."""
     for name, group in groupby(sorted(running_reconcilers(), key=attrgetter("name")), key=attrgetter("name")):
-        reconcilers, labels = list(group), (("reconciler", name),)
+        reconcilers = list(group)
+        labels = (("reconciler", name),)
         yield Sample(
             "weave_reconcile_passes_total",
             "Reconcile passes.",
             SampleKind.COUNTER,
-            sum(each.passes for each in reconcilers),
+            sum(reconciler.passes for reconciler in reconcilers),
             labels,
         )
         yield Sample(
             "weave_reconcile_failures_total",
             "Reconcile passes that failed.",
             SampleKind.COUNTER,
-            sum(each.failures for each in reconcilers),
+            sum(reconciler.failures for reconciler in reconcilers),
             labels,
         )
         yield Sample(
             "weave_reconcile_failing",
             "1 if the last reconcile pass failed, otherwise 0.",
             SampleKind.GAUGE,
-            int(any(each.error is not None for each in reconcilers)),
+            int(any(reconciler.error is not None for reconciler in reconcilers)),
             labels,
         )

@@ -110,7 +110,8 @@ class LwwMap(PeerTable[K, Versioned[V]]):
 
     def latest(self, key: K) -> dict[PeerName, V | None]:
         """Return a key's values with the highest version, sorted by peer. Several values indicate concurrent writes."""
-        entries, version = self.entries(key), self.next_version(key) - 1
+        entries = self.entries(key)
+        version = self.next_version(key) - 1
         return {peer: entries[peer].value for peer in sorted(entries) if entries[peer].version == version}
 
     def conflicts(self, key: K) -> dict[PeerName, V]:
@@ -124,7 +125,8 @@ class LwwMap(PeerTable[K, Versioned[V]]):
 
     def is_obsolete(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's entry is superseded or is an unneeded tombstone, and so can be deleted."""
-        entries, winner = self.entries(key), self.winner(key)
+        entries = self.entries(key)
+        winner = self.winner(key)
         if peer not in entries or winner is None:
             return False
         if winner[0] != peer:

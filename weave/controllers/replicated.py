@@ -33,7 +33,7 @@ class GossipTable(Generic[K, V]):
     def __init__(
         self,
         mesh: MeshService,
-        me: PeerName,
+        local_peer: PeerName,
         codec: Codec[K, V],
         table: PeerTable[K, V],
         on_changed: Callable[[Sequence[K]], None],
@@ -41,13 +41,17 @@ class GossipTable(Generic[K, V]):
         """`on_changed` is called with the keys whose entries changed, after local and after remote changes."""
         self.refused = 0
         """The number of invalid entries received."""
-        self._mesh, self._me, self._codec, self._table, self._on_changed = mesh, me, codec, table, on_changed
+        self._mesh = mesh
+        self._local_peer = local_peer
+        self._codec = codec
+        self._table = table
+        self._on_changed = on_changed
 
     def receive(self, changes: Sequence[ChannelChange]) -> None:
         """Merge entries from the mesh. Count and skip invalid entries."""
         changed: dict[K, None] = {}
         for change in changes:
-            if change.owner == self._me and not self._IS_DURABLE:
+            if change.owner == self._local_peer and not self._IS_DURABLE:
                 continue
             try:
                 key, value = self._decode(change.key, change.value)
@@ -68,11 +72,11 @@ class GossipTable(Generic[K, V]):
 
     def publish(self, key: K, value: V | None) -> None:
         """Set this peer's entry, or withdraw it with None; raise `LocalError` if peers would reject it."""
-        present = self._table.entries(key).get(self._me)
+        present = self._table.entries(key).get(self._local_peer)
         if value == present or (value := self.validate(key, value)) == present:
             return
         self._mesh.publish(self._codec.channel, *self._encode(key, value))
-        self._table.set(self._me, key, value)
+        self._table.set(self._local_peer, key, value)
         self._on_changed([key])
 
     def _encode(self, key: K, value: V | None) -> tuple[bytes, bytes | None]:
@@ -97,25 +101,26 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
     def __init__(
         self,
         mesh: MeshService,
-        me: PeerName,
+        local_peer: PeerName,
         store: Store,
         codec: Codec[K, Versioned[V]],
         values: LwwMap[K, V],
         on_changed: Callable[[Sequence[K]], None],
     ) -> None:
-        super().__init__(mesh, me, codec, values, on_changed)
-        self._store, self._values = store, values
+        super().__init__(mesh, local_peer, codec, values, on_changed)
+        self._store = store
+        self._values = values
         self._lock = trio.Lock()
 
-    async def put(self, key: K, value: V | None, *, above: int = 0) -> None:
+    async def put(self, key: K, value: V | None, *, above_version: int = 0) -> None:
         """Set a key on all hosts, or delete it with None. Return once the change is stored locally.
 
-        The new entry gets a version higher than `above`, so that it can supersede entries that this peer has not
-        received yet. Raise `LocalError` if the value is invalid, or `CannotStore` if the write fails. In both cases,
-        nothing is changed.
+        The new entry gets a version higher than `above_version`, so that it can supersede entries that this peer has
+        not received yet. Raise `LocalError` if the value is invalid, or `CannotStore` if the write fails. In both
+        cases, nothing is changed.
         """
         async with self._lock:
-            await self._write(key, value, above)
+            await self._write(key, value, above_version)
 
     async def compact(self) -> None:
         """Withdraw this peer's superseded entries and unneeded tombstones.
@@ -124,14 +129,14 @@ class ReplicatedMap(GossipTable[K, Versioned[V]]):
         version, because older routers may let the tombstone win.
         """
         async with self._lock:
-            for key in self._values.published_by(self._me):
-                if self._values.is_obsolete(key, self._me):
+            for key in self._values.published_by(self._local_peer):
+                if self._values.is_obsolete(key, self._local_peer):
                     self.publish(key, None)
-                elif self._values.ties_with_tombstone(key, self._me):
+                elif self._values.ties_with_tombstone(key, self._local_peer):
                     await self._write(key, self._values.get(key))
 
-    async def _write(self, key: K, value: V | None, above: int = 0) -> None:
-        entry = Versioned(max(self._values.next_version(key), above + 1), value)
+    async def _write(self, key: K, value: V | None, above_version: int = 0) -> None:
+        entry = Versioned(max(self._values.next_version(key), above_version + 1), value)
         self.validate(key, entry)
         rows = self._mesh.core.write_ahead_rows(self._codec.channel, *self._encode(key, entry))
         with trio.CancelScope(shield=True):  # a stored entry that is not published would take effect at the next start

@@ -25,7 +25,8 @@ from weave.wire import Plain, WireError, expect_int, expect_map, pack, unpack
 
 log = logging.getLogger("weave.router")
 
-TRACE, CHECK = "trace", "check"
+TRACE = "trace"
+CHECK = "check"
 """The message kinds of `weave trace` and `weave check`."""
 CAPTURE = "capture"
 """The message kind with which `weave check` counts its probes on a host of a joined cluster."""

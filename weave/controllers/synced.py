@@ -18,9 +18,9 @@ SYNC_TIMEOUT_S = 10.0
 class Synced:
     """An event that is set `CATCH_UP_S` after the first peer is reachable, or `SYNC_TIMEOUT_S` after start-up."""
 
-    def __init__(self, me: PeerName, *, expects_peers: bool) -> None:
+    def __init__(self, local_peer: PeerName, *, expects_peers: bool) -> None:
         """A host without configured peers (`expects_peers` is false) counts as synced immediately."""
-        self._me = me
+        self._local_peer = local_peer
         self._has_peer = trio.Event()
         self._event = trio.Event()
         if not expects_peers:
@@ -41,7 +41,7 @@ class Synced:
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Record the reachable peers."""
-        if reachable - {self._me}:
+        if reachable - {self._local_peer}:
             self.set_connected()
 
     def set_connected(self) -> None:

@@ -125,12 +125,12 @@ def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, st
     }
 
 
-def option_warnings(own: Mapping[str, str], network: JoinSettings) -> list[str]:
+def option_warnings(local_options: Mapping[str, str], network: JoinSettings) -> list[str]:
     """Return a warning for each option that should be the same in all clusters, but differs in the inviting one."""
     return [
         f"the other cluster uses {name} {wanted}; unless this cluster does too, {consequence}"
         for name, (default, consequence) in _SAME_IN_ALL_CLUSTERS.items()
-        if (wanted := network.options.get(name, default)).rstrip(".") != own.get(name, default).rstrip(".")
+        if (wanted := network.options.get(name, default)).rstrip(".") != local_options.get(name, default).rstrip(".")
     ]
 
 

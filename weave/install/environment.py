@@ -26,37 +26,37 @@ LIST_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--network-range"
 _SPECIAL = re.compile(r"""['"\\]""")
 
 
-def words_of(text: str, name: str) -> list[str]:
+def arguments_of(text: str, name: str) -> list[str]:
     """Split a variable's value into arguments; empty if unset. Raise `LocalError` for quotes or continued lines."""
-    found = _find(text, name)
-    return [] if found is None else _words(text.splitlines()[found], found, name)
+    index = _find(text, name)
+    return [] if index is None else _split_arguments(text.splitlines()[index], index, name)
 
 
-def with_words(text: str, name: str, words: Sequence[str]) -> str:
-    """Return the text of the options file with the variable `name` set to `words`. Other lines stay unchanged."""
-    found = _find(text, name)
-    line = f"{name}={' '.join(words)}"
+def with_arguments(text: str, name: str, arguments: Sequence[str]) -> str:
+    """Return the text of the options file with the variable `name` set to `arguments`. Other lines stay unchanged."""
+    index = _find(text, name)
+    line = f"{name}={' '.join(arguments)}"
     lines = text.splitlines()
-    if found is None:
+    if index is None:
         return "\n".join([*lines, line, ""])
-    _words(lines[found], found, name)
-    return "\n".join([*lines[:found], line, *lines[found + 1 :], ""])
+    _split_arguments(lines[index], index, name)
+    return "\n".join([*lines[:index], line, *lines[index + 1 :], ""])
 
 
 def with_peers(text: str, peers: Iterable[str]) -> str:
     """Return the text of the options file with `peers` added to the configured peers."""
-    known = words_of(text, PEERS)
+    known = arguments_of(text, PEERS)
     merged = list(dict.fromkeys([*known, *peers]))
-    return text if merged == known else with_words(text, PEERS, merged)
+    return text if merged == known else with_arguments(text, PEERS, merged)
 
 
 def _find(text: str, name: str) -> int | None:
     """Return the index of the line that sets a variable; the last such line wins."""
-    found = [index for index, line in enumerate(text.splitlines()) if re.match(rf"\s*{name}\s*=", line)]
-    return found[-1] if found else None
+    indexes = [index for index, line in enumerate(text.splitlines()) if re.match(rf"\s*{name}\s*=", line)]
+    return indexes[-1] if indexes else None
 
 
-def _words(line: str, index: int, name: str) -> list[str]:
+def _split_arguments(line: str, index: int, name: str) -> list[str]:
     value = line.partition("=")[2].strip()
     try:
         plain = " ".join(shlex.split(value))
@@ -72,16 +72,16 @@ def _words(line: str, index: int, name: str) -> list[str]:
 
 def with_network(text: str, network: "JoinSettings") -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
-    kept = list(_without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
+    kept = list(_without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
     password = [PASSWORD_OPTION] if network.password else []
     words = [*password, *kept, *(f"{name}={value}" for name, value in network.options.items())]
-    return text if words == words_of(text, OPTIONS) else with_words(text, OPTIONS, words)
+    return text if words == arguments_of(text, OPTIONS) else with_arguments(text, OPTIONS, words)
 
 
-def with_option(text: str, word: str) -> str:
+def with_option(text: str, argument: str) -> str:
     """Return the options file with one more option, unless the file has that option already."""
-    words = words_of(text, OPTIONS)
-    return text if word in words else with_words(text, OPTIONS, [*words, word])
+    words = arguments_of(text, OPTIONS)
+    return text if argument in words else with_arguments(text, OPTIONS, [*words, argument])
 
 
 def option_values(text: str, names: Container[str]) -> dict[str, str]:
@@ -89,20 +89,20 @@ def option_values(text: str, names: Container[str]) -> dict[str, str]:
 
     Repeating a list option extends the list. For any other option, the last value wins.
     """
-    found: dict[str, list[str]] = {}
-    words = iter(words_of(text, OPTIONS))
+    values: dict[str, list[str]] = {}
+    words = iter(arguments_of(text, OPTIONS))
     for word in words:
         name, has_value, value = word.partition("=")
         if name in names:
-            found.setdefault(name, []).append(value if has_value else next(words, ""))
+            values.setdefault(name, []).append(value if has_value else next(words, ""))
     return {
-        name: ",".join(dict.fromkeys(values)) if name in LIST_OPTIONS else values[-1] for name, values in found.items()
+        name: ",".join(dict.fromkeys(values)) if name in LIST_OPTIONS else values[-1] for name, values in values.items()
     }
 
 
-def _without(words: Iterable[str], names: Container[str]) -> Iterator[str]:
+def _without(arguments: Iterable[str], names: Container[str]) -> Iterator[str]:
     """Yield the arguments, omitting the given options in both forms: `--name=value` and `--name value`."""
-    rest = iter(words)
+    rest = iter(arguments)
     for word in rest:
         name, has_value, _ = word.partition("=")
         if name not in names:
@@ -128,7 +128,7 @@ def _user_settings(text: str) -> tuple[list[str], list[str]]:
     try:
         options = [
             word
-            for word in _without(words_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
+            for word in _without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
             if word != PREVIOUS_PASSWORD_OPTION
         ]
     except LocalError:

@@ -27,9 +27,9 @@ from weave.install.layout import (
     STATE,
     UNIT_DIRECTORY,
     UNITS,
-    Item,
+    InstalledFile,
     Package,
-    package_items,
+    package_files,
     password_text,
 )
 from weave.install.requirements import check_selinux
@@ -67,23 +67,23 @@ def install(
     is generated, because it would not match the peers' password. If `keep_peers` is false, `peers` replace the
     configured peers instead of being added to them.
     """
-    with _explained("write"):
+    with _translating_os_errors("write"):
         options = _changed_options(root, peers, network, keep_peers=keep_peers)  # first, because it may raise an error
-        _below(root, POLICY).mkdir(mode=0o755, parents=True, exist_ok=True)
+        _under_root(root, POLICY).mkdir(mode=0o755, parents=True, exist_ok=True)
         if keep_peers and (previous := _replaced_cluster_password(root, network)):
-            _replace(_below(root, PREVIOUS_PASSWORD), password_text(previous), 0o600)
+            _replace(_under_root(root, PREVIOUS_PASSWORD), password_text(previous), 0o600)
             options = environment.with_option(options, environment.PREVIOUS_PASSWORD_OPTION)
             yield f"wrote {PREVIOUS_PASSWORD}, which this host accepts from hosts that have not switched yet"
-        yield _write_options(_below(root, ENVIRONMENT), options)
-        yield from _write_password(_below(root, PASSWORD), network, may_create=not peers)
-        for item in _package_items(package):
-            yield _write_item(item, _below(root, item.path))
+        yield _write_options(_under_root(root, ENVIRONMENT), options)
+        yield from _write_password(_under_root(root, PASSWORD), network, may_create=not peers)
+        for file in _package_files(package):
+            yield _write_file(file, _under_root(root, file.path))
     _reload(root)
 
 
 def _replaced_cluster_password(root: Path, network: "JoinSettings | None") -> str:
     """Return this host's current password if joining a cluster would overwrite it; otherwise an empty string."""
-    path = _below(root, PASSWORD)
+    path = _under_root(root, PASSWORD)
     if network is None or not network.password or "--cluster-name" not in network.options or not path.exists():
         return ""
     current = decode_text(path.read_bytes()).partition("\n")[0].strip()
@@ -97,7 +97,7 @@ def shared_options(root: Path) -> dict[str, str]:
 
 def can_change_service(root: Path, *, is_running: bool) -> bool:
     """Return whether `install` can replace the options and the password that this host's router uses."""
-    path = _below(root, ENVIRONMENT)
+    path = _under_root(root, ENVIRONMENT)
     if not path.exists():
         return not is_running and os.access(next(parent for parent in path.parents if parent.exists()), os.W_OK)
     passwords = environment.option_values(_options(root), ("--password", "--password-file"))
@@ -112,20 +112,20 @@ def check_host(package: Package) -> None:
     )
 
 
-def router_words(root: Path) -> list[str]:
+def router_arguments(root: Path) -> list[str]:
     """Return the options and the peers with which the service starts the router."""
     text = _options(root)
-    return [*environment.words_of(text, environment.OPTIONS), *environment.words_of(text, environment.PEERS)]
+    return [*environment.arguments_of(text, environment.OPTIONS), *environment.arguments_of(text, environment.PEERS)]
 
 
 def lacks_password(root: Path) -> bool:
     """Return whether the router's options refer to the password file, but that file does not exist."""
-    return environment.PASSWORD_OPTION in router_words(root) and not _below(root, PASSWORD).exists()
+    return environment.PASSWORD_OPTION in router_arguments(root) and not _under_root(root, PASSWORD).exists()
 
 
 def check_options(root: Path, peers: Sequence[str]) -> None:
     """Raise `LocalError` if the options file cannot be edited. Call this before redeeming a one-time invitation."""
-    environment.with_words(environment.with_peers(_options(root), peers), environment.OPTIONS, ())
+    environment.with_arguments(environment.with_peers(_options(root), peers), environment.OPTIONS, ())
 
 
 def start() -> None:
@@ -138,14 +138,14 @@ def undo(package: Package, root: Path) -> Iterator[str]:
     """Stop the services and remove the installed files, except edited files; yield a status line per file."""
     if has_systemd(root):
         _systemctl("disable", "--now", *UNITS)
-    with _explained("remove"):
-        for item in _package_items(package):
-            path = _below(root, item.path)
+    with _translating_os_errors("remove"):
+        for file in _package_files(package):
+            path = _under_root(root, file.path)
             if os.path.lexists(path):
-                yield _remove(item.path, path, is_unmodified=_is_unmodified(item, path))
+                yield _remove(file.path, path, is_unmodified=_is_unmodified(file, path))
                 _remove_empty(path.parent, root)
         for place in (ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD):
-            path = _below(root, place)
+            path = _under_root(root, place)
             if path.exists():
                 text = path.read_text(encoding="utf-8")
                 yield _remove(
@@ -155,11 +155,11 @@ def undo(package: Package, root: Path) -> Iterator[str]:
                     if place != ENVIRONMENT
                     else environment.is_unedited(text, _source("weave.env")),
                 )
-        if not (_below(root, STATE) / "weave.db").exists():
-            (_below(root, STATE) / "router.log").unlink(missing_ok=True)
+        if not (_under_root(root, STATE) / "weave.db").exists():
+            (_under_root(root, STATE) / "router.log").unlink(missing_ok=True)
         for directory in (POLICY, CONFIGURATION, STATE, RUNTIME):
             with suppress(OSError):  # the directory is not empty
-                _below(root, directory).rmdir()
+                _under_root(root, directory).rmdir()
     _reload(root)
 
 
@@ -167,7 +167,7 @@ def database(root: Path) -> Path:
     """Return the path of the state file of this host's router."""
     default = (os.environ.get("WEAVE_STATE_DIR") if root == Path("/") else None) or STATE
     directory = environment.options_for_reset(_options(root)).get("--state-dir", default)
-    return _below(root, Path("/", directory, "weave.db"))
+    return _under_root(root, Path("/", directory, "weave.db"))
 
 
 def reset_command(package: Package, root: Path) -> str | None:
@@ -185,21 +185,21 @@ def _source(name: str) -> str:
 
 def _options(root: Path) -> str:
     """Return the text of the options file, or its template if it does not exist yet."""
-    path = _below(root, ENVIRONMENT)
+    path = _under_root(root, ENVIRONMENT)
     return path.read_text(encoding="utf-8") if path.exists() else _source("weave.env")
 
 
 def _changed_options(root: Path, peers: Sequence[str], network: "JoinSettings | None", *, keep_peers: bool) -> str:
-    text = _options(root) if keep_peers else environment.with_words(_options(root), environment.PEERS, ())
+    text = _options(root) if keep_peers else environment.with_arguments(_options(root), environment.PEERS, ())
     if peers:
         text = environment.with_peers(text, peers)
     return text if network is None else environment.with_network(text, network)
 
 
-def _package_items(package: Package) -> list[Item]:
+def _package_files(package: Package) -> list[InstalledFile]:
     """Return the files to install. Skip symlinks whose target is missing, such as man pages in a source checkout."""
-    found = package_items(package, {name: _source(name) for name in UNITS})
-    return [item for item in found if item.target is None or item.target.exists()]
+    files = package_files(package, {name: _source(name) for name in UNITS})
+    return [file for file in files if file.target is None or file.target.exists()]
 
 
 def _write_options(path: Path, text: str) -> str:
@@ -209,7 +209,7 @@ def _write_options(path: Path, text: str) -> str:
     if path.read_text(encoding="utf-8") == text:
         return f"kept {ENVIRONMENT} as it is"
     _replace(path.resolve(), text, path.stat().st_mode & 0o777)
-    return f"changed {ENVIRONMENT}: {environment.PEERS}={' '.join(environment.words_of(text, environment.PEERS))}"
+    return f"changed {ENVIRONMENT}: {environment.PEERS}={' '.join(environment.arguments_of(text, environment.PEERS))}"
 
 
 def _write_password(path: Path, network: "JoinSettings | None", *, may_create: bool) -> Iterator[str]:
@@ -223,24 +223,24 @@ def _write_password(path: Path, network: "JoinSettings | None", *, may_create: b
         yield f"wrote {PASSWORD}"
 
 
-def _write_item(item: Item, path: Path) -> str:
+def _write_file(file: InstalledFile, path: Path) -> str:
     """Write a file or create a symlink; return a status line. A read-only /usr/local is not an error."""
     try:
-        if item.target is None:
-            _replace(path, item.text, item.mode)
-            return f"wrote {item.path}"
+        if file.target is None:
+            _replace(path, file.text, file.mode)
+            return f"wrote {file.path}"
         path.parent.mkdir(parents=True, exist_ok=True)
         if os.path.lexists(path) and not path.is_symlink():
-            return f"kept {item.path}, which weave did not create"
+            return f"kept {file.path}, which weave did not create"
         path.unlink(missing_ok=True)
-        path.symlink_to(item.target)
+        path.symlink_to(file.target)
     except OSError as exc:
-        if exc.errno != errno.EROFS or not item.path.is_relative_to(LOCAL):
+        if exc.errno != errno.EROFS or not file.path.is_relative_to(LOCAL):
             raise
-        if item.target is None:
-            return f"cannot write {item.path}, which is on a read-only file system; Podman will lack the driver weave"
-        return f"cannot link {item.path}, which is on a read-only file system; use {item.target}"
-    return f"linked {item.path} to {item.target}"
+        if file.target is None:
+            return f"cannot write {file.path}, which is on a read-only file system; Podman will lack the driver weave"
+        return f"cannot link {file.path}, which is on a read-only file system; use {file.target}"
+    return f"linked {file.path} to {file.target}"
 
 
 def _replace(path: Path, text: str, mode: int) -> None:
@@ -248,28 +248,28 @@ def _replace(path: Path, text: str, mode: int) -> None:
     replace_file(path, [text], mode)
 
 
-def _is_unmodified(item: Item, path: Path) -> bool:
-    if item.target is not None:
-        return path.is_symlink() and path.readlink() == item.target
-    return path.read_text(encoding="utf-8") == item.text
+def _is_unmodified(file: InstalledFile, path: Path) -> bool:
+    if file.target is not None:
+        return path.is_symlink() and path.readlink() == file.target
+    return path.read_text(encoding="utf-8") == file.text
 
 
-def _remove(place: Path, path: Path, *, is_unmodified: bool) -> str:
+def _remove(installed_path: Path, path: Path, *, is_unmodified: bool) -> str:
     if not is_unmodified:
-        return f"kept {place}, which was changed; remove it manually"
+        return f"kept {installed_path}, which was changed; remove it manually"
     path.unlink()
-    return f"removed {place}"
+    return f"removed {installed_path}"
 
 
 def _remove_empty(directory: Path, root: Path) -> None:
     """Remove the empty parent directories of a removed symlink, stopping at `SYSTEM_DIRECTORIES`."""
     with suppress(OSError):  # not empty
-        while all(directory != _below(root, place) for place in SYSTEM_DIRECTORIES):
+        while all(directory != _under_root(root, place) for place in SYSTEM_DIRECTORIES):
             directory.rmdir()
             directory = directory.parent
 
 
-def _below(root: Path, path: Path) -> Path:
+def _under_root(root: Path, path: Path) -> Path:
     return root / path.relative_to("/")
 
 
@@ -283,14 +283,14 @@ def _reload(root: Path) -> None:
         _systemctl("daemon-reload")
 
 
-def _systemctl(*words: str) -> None:
-    done = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
+def _systemctl(*arguments: str) -> None:
+    done = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, check=False)
     if done.returncode and "does not exist" not in done.stderr:
-        raise EnvironmentFailure(f"`systemctl {' '.join(words)}` failed: {done.stderr.strip()}")
+        raise EnvironmentFailure(f"`systemctl {' '.join(arguments)}` failed: {done.stderr.strip()}")
 
 
 @contextmanager
-def _explained(verb: str) -> Iterator[None]:
+def _translating_os_errors(verb: str) -> Iterator[None]:
     """Context manager that converts an `OSError` into an `EnvironmentFailure`."""
     try:
         yield

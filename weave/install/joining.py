@@ -104,7 +104,8 @@ def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -
 
 async def _receive(stream: trio.SocketStream, established: Established) -> bytes:
     """Return the first message that the inviting host sends after the handshake."""
-    data, received = established.leftover, 0
+    data = established.leftover
+    received = 0
     with trio.move_on_after(RESPONSE_TIMEOUT_S):
         while received <= 2 * MAX_SETTINGS_BYTES:
             messages = established.session.receive(data)

@@ -40,7 +40,7 @@ SHARED = (
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class InstalledFile:
     """One file to write, or one symbolic link to create."""
 
     path: Path
@@ -68,17 +68,17 @@ def password_text(password: str, comment: str = GENERATED_MARKER) -> str:
     return f"{password}\n{comment}\n"
 
 
-def package_items(package: Package, units: dict[str, str]) -> Iterator[Item]:
+def package_files(package: Package, units: dict[str, str]) -> Iterator[InstalledFile]:
     """Yield the files and symlinks that `weave install` creates. `units` has the systemd unit templates."""
     if package.is_debian_package:
         return
     for name, text in units.items():
-        yield Item(UNIT_DIRECTORY / name, text.replace(BUILT_FOR, f"{package.programs}/"))
-    yield Item(LOCAL / "bin" / "weave", target=package.programs / "weave")
+        yield InstalledFile(UNIT_DIRECTORY / name, text.replace(BUILT_FOR, f"{package.programs}/"))
+    yield InstalledFile(LOCAL / "bin" / "weave", target=package.programs / "weave")
     command = shlex.join([sys.executable, "-ISE", str(PLUGIN_SCRIPT)])
-    yield Item(NETAVARK_PLUGIN, f'#!/bin/sh\nexec {command} "$@"\n', mode=0o755)
+    yield InstalledFile(NETAVARK_PLUGIN, f'#!/bin/sh\nexec {command} "$@"\n', mode=0o755)
     for name in SHARED:
-        yield Item(LOCAL / "share" / name, target=package.shared / name)
+        yield InstalledFile(LOCAL / "share" / name, target=package.shared / name)
 
 
 def next_steps(peers: Sequence[str], *, start: str, program: str) -> list[str]:
@@ -88,11 +88,11 @@ def next_steps(peers: Sequence[str], *, start: str, program: str) -> list[str]:
     return [f"Start it: {start}", f"If {peers[0]} has another password, {other}." if peers else further]
 
 
-def start_command(words: Sequence[str], root: Path, *, has_systemd: bool, program: str) -> str:
+def start_command(arguments: Sequence[str], root: Path, *, has_systemd: bool, program: str) -> str:
     """Return the command that starts the router: `systemctl` with systemd, otherwise `weave launch`.
 
-    If `root` is not `/`, the command only enables the service. `words` are the arguments of `weave launch`.
+    If `root` is not `/`, the command only enables the service. `arguments` are the arguments of `weave launch`.
     """
     if root != Path("/"):
         return f"systemctl --root={root} enable weave"
-    return "systemctl enable --now weave" if has_systemd else " ".join([program, "launch", *words])
+    return "systemctl enable --now weave" if has_systemd else " ".join([program, "launch", *arguments])

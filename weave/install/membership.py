@@ -18,12 +18,12 @@ _FIX = (
 
 
 @dataclass(frozen=True, slots=True)
-class Membership:
+class NetworkMembership:
     """The network that this host belongs to."""
 
     peers: frozenset[str]
     """The peer names of the network's known hosts."""
-    me: str = ""
+    local_peer: str = ""
     """The peer name of the local router; empty if the router is not running."""
 
     def require_peer(self, peer: str, host: str) -> None:
@@ -35,7 +35,7 @@ class Membership:
             )
 
 
-def find_membership(router: Client | None, database: Path) -> Membership | None:
+def find_membership(router: Client | None, database: Path) -> NetworkMembership | None:
     """Return this host's network, from the running router or else from the state file; None if there is no network.
 
     Raise `LocalError` if the router has no peers but has already initialised IPAM: this host's container IPs could
@@ -50,7 +50,7 @@ def find_membership(router: Client | None, database: Path) -> Membership | None:
     owners = {owner["Peer"] for ring in (report["IPAM"], report["IPAM6"]) if ring for owner in ring["Owners"]}
     peers = {peer["Name"] for peer in report["Router"]["Peers"]}
     if len(peers) > 1:
-        return Membership(frozenset(peers | owners), report["Router"]["Name"])
+        return NetworkMembership(frozenset(peers | owners), report["Router"]["Name"])
     if owners:
         raise LocalError(
             "cannot join: this host has already allocated addresses on its own, which may conflict with "
@@ -59,11 +59,11 @@ def find_membership(router: Client | None, database: Path) -> Membership | None:
     return None
 
 
-async def _read_stored(database: Path) -> Membership | None:
+async def _read_stored(database: Path) -> NetworkMembership | None:
     try:
         async with open_store(database) as store:
             has_ring = any([await store.read(table_names(family)[2]) for family in (4, 6)])
             identities, _ = rows.read({rows.IDENTITY_TABLE: await store.read(rows.IDENTITY_TABLE)})
     except StoreError as exc:
         raise LocalError(f"cannot check whether this host belongs to another network: {exc}") from exc
-    return Membership(frozenset(peer for peer, _ in identities)) if has_ring else None
+    return NetworkMembership(frozenset(peer for peer, _ in identities)) if has_ring else None

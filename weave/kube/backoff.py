@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 SERVER_ERROR = 500
 
 
-class Backoff:
+class ApiBackoff:
     """The backoff between the requests for one kind of object."""
 
     def __init__(self, rng: "Random") -> None:
@@ -48,12 +48,12 @@ class Backoff:
         self._next = limits.FIRST_RETRY_S
         self.may_be_starting = False
 
-    def after_failure(self, at_least_s: float = 0.0, longest_s: float | None = None) -> float:
+    def after_failure(self, min_s: float = 0.0, max_s: float | None = None) -> float:
         """Return the seconds to wait before retrying a failed request, and increase the backoff."""
         longest = limits.MAX_UNREACHABLE_RETRY_S if self._is_unreachable else limits.MAX_RETRY_S
-        delay = min(self._next, longest if longest_s is None else longest_s) * self._rng.uniform(*limits.JITTER)
+        delay = min(self._next, longest if max_s is None else max_s) * self._rng.uniform(*limits.JITTER)
         self._next = min(self._next * limits.GROWTH, limits.MAX_RETRY_S)
-        return max(delay, at_least_s)
+        return max(delay, min_s)
 
     def after_denial(self) -> float:
         """Return the retry delay after HTTP 401 or 403. The delay is short if the API server may be starting."""
@@ -64,5 +64,5 @@ class Backoff:
     def after_absence(self) -> float:
         """Return the delay before checking again whether the API server serves a missing resource kind."""
         if self.may_be_starting:
-            return self.after_failure(longest_s=limits.ABSENT_RETRY_S)
+            return self.after_failure(max_s=limits.ABSENT_RETRY_S)
         return limits.ABSENT_RETRY_S * self._rng.uniform(*limits.JITTER)

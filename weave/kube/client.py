@@ -18,7 +18,7 @@ from weave.kube import limits
 from weave.kube.config import ApiConfig
 from weave.kube.connection import Credentials, Transport
 from weave.kube.failure import NOT_FOUND, TOO_LARGE, ApiFailure
-from weave.kube.reflector import List, WatchRequest
+from weave.kube.reflector import ListRequest, WatchRequest
 from weave.kube.resource import Resource, mapping, text
 
 JSON = "application/json"
@@ -40,18 +40,18 @@ class LineSplitter:
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that are complete now, without line ends; skip empty lines."""
         if b"\n" not in data:
-            self._keep(data)
+            self._append(data)
             return []
         first, *others = data.split(b"\n")
-        self._keep(first)
+        self._append(first)
         lines = [bytes(self._pending), *others[:-1]]
         self._pending.clear()
         if any(len(line) > self.limit for line in lines):
             raise RemoteError(f"a line from the API server is longer than {self.limit} bytes")
-        self._keep(others[-1])
+        self._append(others[-1])
         return [line for line in lines if line.strip()]
 
-    def _keep(self, data: bytes) -> None:
+    def _append(self, data: bytes) -> None:
         if len(self._pending) + len(data) > self.limit:
             raise RemoteError(f"a line from the API server is longer than {self.limit} bytes")
         self._pending += data
@@ -133,7 +133,7 @@ class KubeClient:
 
     # --- all objects of a kind --------------------------------------------------------------------------------------
 
-    async def page(self, resource: Resource, request: List, selection: Query) -> object:
+    async def page(self, resource: Resource, request: ListRequest, selection: Query) -> object:
         """Send one paginated list request to the API server, and return the decoded JSON response."""
         query = dict(selection)
         if request.version:
@@ -202,13 +202,13 @@ class KubeClient:
             raise ApiFailure(what, None, str(exc) or type(exc).__name__) from exc
 
 
-async def _lines(pieces: AsyncIterator[bytes], what: str) -> AsyncGenerator[bytes, None]:
+async def _lines(chunks: AsyncIterator[bytes], subject: str) -> AsyncGenerator[bytes, None]:
     splitter = LineSplitter(limits.MAX_LINE_BYTES)
-    async for data in pieces:
+    async for data in chunks:
         try:
             lines = splitter.feed(data)
         except RemoteError as exc:
-            raise ApiFailure(what, TOO_LARGE, str(exc)) from exc
+            raise ApiFailure(subject, TOO_LARGE, str(exc)) from exc
         for line in lines:
             yield line
 
@@ -231,22 +231,22 @@ async def _chunks(response: httpx2.Response) -> AsyncIterator[AsyncIterator[byte
                     pass
 
 
-async def _body(response: httpx2.Response, limit: int, what: str) -> bytes:
+async def _body(response: httpx2.Response, limit: int, subject: str) -> bytes:
     body = bytearray()
     async with _chunks(response) as pieces:
         async for data in pieces:
             if len(body) + len(data) > limit:
-                raise ApiFailure(what, TOO_LARGE, f"the response is longer than {limit} bytes")
+                raise ApiFailure(subject, TOO_LARGE, f"the response is longer than {limit} bytes")
             body += data
     return bytes(body)
 
 
-async def _error_response(response: httpx2.Response, what: str) -> ApiFailure:
+async def _error_response(response: httpx2.Response, subject: str) -> ApiFailure:
     """Return the failure that the API server's error response describes."""
     try:
-        status = mapping(json.loads(await _body(response, limits.MAX_ERROR_BYTES, what)))
+        status = mapping(json.loads(await _body(response, limits.MAX_ERROR_BYTES, subject)))
     except (ValueError, RecursionError, ApiFailure):
         status = {}
     seconds = response.headers.get("Retry-After", "")
     retry_after = float(seconds) if seconds.isascii() and seconds.isdecimal() and len(seconds) < 10 else 0.0
-    return ApiFailure(what, response.status_code, text(status.get("message"))[:200], retry_after)
+    return ApiFailure(subject, response.status_code, text(status.get("message"))[:200], retry_after)

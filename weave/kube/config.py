@@ -51,7 +51,8 @@ def discover(environ: Mapping[str, str], kubeconfig: Path | None = None) -> ApiC
 
 def in_cluster(environ: Mapping[str, str], account: Path = SERVICE_ACCOUNT) -> ApiConfig:
     """Return the configuration that Kubernetes provides in every pod."""
-    host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
+    host = environ.get("KUBERNETES_SERVICE_HOST", "")
+    port = environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
         raise LocalError("KUBERNETES_SERVICE_HOST is not set, so this process is not in a pod; use --kubeconfig FILE")
     authority = account / "ca.crt"
@@ -81,13 +82,13 @@ def from_kubeconfig(content: str, directory: Path, context: str | None = None) -
             "token or a certificate"
         )
     token_file = text(user.get("tokenFile"))
-    certificate, key = (_material(user, name, directory) or "" for name in ("client-certificate", "client-key"))
+    certificate, key = (_pem_data(user, name, directory) or "" for name in ("client-certificate", "client-key"))
     if bool(certificate) != bool(key):
         raise LocalError("the kubeconfig has a client certificate without a key, or a key without a certificate")
     authority = text(cluster.get("certificate-authority")) if not cluster.get("certificate-authority-data") else ""
     return ApiConfig(
         server,
-        _material(cluster, "certificate-authority", directory),
+        _pem_data(cluster, "certificate-authority", directory),
         directory / token_file if token_file else None,
         text(user.get("token")),
         certificate,
@@ -104,7 +105,7 @@ def _named(document: Mapping[str, object], section: str, kind: str, name: str) -
     raise LocalError(f"the kubeconfig has no {kind} {name!r}")
 
 
-def _material(section: Mapping[str, object], name: str, directory: Path) -> str | None:
+def _pem_data(section: Mapping[str, object], name: str, directory: Path) -> str | None:
     """Return PEM data from the kubeconfig, or from the file that the kubeconfig refers to."""
     inline = text(section.get(f"{name}-data"))
     if inline:

@@ -24,7 +24,7 @@ class ConfigMapKey:
         self.name = f"{namespace}/{name}"
         self._client = client
         self._meta: dict[str, object] = {"name": name, "namespace": namespace}
-        self._all = CONFIG_MAPS.path(namespace)
+        self._collection_path = CONFIG_MAPS.path(namespace)
         self._path = CONFIG_MAPS.path(namespace, name)
         self._key = key
 
@@ -48,7 +48,7 @@ class ConfigMapKey:
                 value["metadata"] = {**self._meta, "resourceVersion": version}
                 await self._client.replace(self._path, value)
             else:
-                await self._client.create(self._all, value)
+                await self._client.create(self._collection_path, value)
         except ApiFailure as failure:
             if failure.status == CONFLICT or (failure.status == NOT_FOUND and version):
                 return False

@@ -36,16 +36,16 @@ class _WatchedFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._stamp: tuple[int, int] | None = None
+        self._file_signature: tuple[int, int] | None = None
 
     def read_change(self) -> str | None:
         """Return the file's content if the file changed since the last call; raise `OSError` if reading fails."""
         status = self.path.stat()
         stamp = status.st_mtime_ns, status.st_ino
-        if stamp == self._stamp:
+        if stamp == self._file_signature:
             return None
         content = read_file(self.path, MAX_FILE_BYTES).decode("ascii", "replace")
-        self._stamp = stamp
+        self._file_signature = stamp
         return content
 
 
@@ -60,14 +60,14 @@ class Credentials:
         """Return the Authorization header, or no header if there is no token."""
         if self._file is not None:
             try:
-                self._take(self._file.read_change())
+                self._set_token(self._file.read_change())
             except OSError as exc:
                 raise ApiFailure(
                     "reading the service account token", None, f"{self._file.path}: {exc.strerror}"
                 ) from exc
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
-    def _take(self, content: str | None) -> None:
+    def _set_token(self, content: str | None) -> None:
         if content is None:
             return
         token = content.strip()
@@ -82,8 +82,8 @@ class Transport(httpx2.AsyncBaseTransport):
     def __init__(self, config: ApiConfig) -> None:
         self._config = config
         self._file = None if config.authority_file is None else _WatchedFile(config.authority_file)
-        self._current = _connections(config)
-        self._former: httpx2.AsyncHTTPTransport | None = None
+        self._current_pool = _connections(config)
+        self._previous_pool: httpx2.AsyncHTTPTransport | None = None
         """The pool from before the last change, which may still have requests in flight."""
 
     async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
@@ -91,13 +91,13 @@ class Transport(httpx2.AsyncBaseTransport):
         changed = self._changed_config()
         if changed is not None:
             await self._replace(changed)
-        return await self._current.handle_async_request(request)
+        return await self._current_pool.handle_async_request(request)
 
     async def aclose(self) -> None:
         """Close all connections."""
-        await self._current.aclose()
-        if self._former is not None:
-            await self._former.aclose()
+        await self._current_pool.aclose()
+        if self._previous_pool is not None:
+            await self._previous_pool.aclose()
 
     def _changed_config(self) -> ApiConfig | None:
         """Return the configuration with the new CA certificates; None if the CA file is unchanged or unreadable."""
@@ -117,8 +117,10 @@ class Transport(httpx2.AsyncBaseTransport):
             )
             return
         log.info("the cluster's CA certificate changed; reconnecting", extra=fields(file=config.authority_file))
-        outdated, self._former = self._former, self._current
-        self._config, self._current = config, connections
+        outdated = self._previous_pool
+        self._previous_pool = self._current_pool
+        self._config = config
+        self._current_pool = connections
         if outdated is not None:
             await outdated.aclose()
 

@@ -18,16 +18,20 @@ Document = Mapping[str, object]
 
 def delta_messages(desired: Mapping[str, Document], sent: Mapping[str, Document] | None) -> Iterator[Document]:
     """Yield the messages that update the router from `sent` to `desired`; send a full sync if `sent` is None."""
-    is_full, sent = sent is None, sent or {}
+    is_full = sent is None
+    sent = sent or {}
     changed: list[Document] = []
-    size, begins = 0, is_full
+    size = 0
+    begins = is_full
     for key, document in desired.items():
         if sent.get(key) == document:
             continue
         length = len(json.dumps(document))
         if changed and size + length > limits.ROUTER_MESSAGE_BYTES:
             yield {"changed": changed, "begins": begins}
-            changed, size, begins = [], 0, False
+            changed = []
+            size = 0
+            begins = False
         changed.append(document)
         size += length
     deleted = sorted(sent.keys() - desired.keys())

@@ -25,5 +25,5 @@ async def _served_version(client: KubeClient) -> Resource:
     """Return the EndpointSlice API to watch: v1 if served, otherwise v1beta1 (as in Kubernetes 1.20)."""
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
         group = await client.get(DISCOVERY)
-    versions = [mapping(each).get("version") for each in sequence(group.get("versions"))]
+    versions = [mapping(version).get("version") for version in sequence(group.get("versions"))]
     return ENDPOINT_SLICES if ENDPOINT_SLICES.version in versions else ENDPOINT_SLICES_BETA

@@ -42,8 +42,11 @@ class Event:
 
 def event_for(event: Event, component: str, host: str, now: str) -> Mapping[str, object]:
     """Return the Event object to create; `now` is an RFC 3339 timestamp."""
-    subject, meta = event.subject, metadata(event.subject)
-    name, namespace, uid = text(meta.get("name")), text(meta.get("namespace")), text(meta.get("uid"))
+    subject = event.subject
+    meta = metadata(event.subject)
+    name = text(meta.get("name"))
+    namespace = text(meta.get("namespace"))
+    uid = text(meta.get("uid"))
     content = f"{uid}\0{meta.get('generation')}\0{event.message}{event.nonce}".encode()
     home = namespace or FALLBACK_NAMESPACE
     return {

@@ -24,25 +24,25 @@ _ADVICE = {
 class ApiFailure(EnvironmentFailure):
     """A request to the API server failed; `status` is None if there was no response."""
 
-    def __init__(self, what: str, status: int | None, message: str = "", retry_after_s: float = 0.0) -> None:
+    def __init__(self, subject: str, status: int | None, message: str = "", retry_after_s: float = 0.0) -> None:
         """Record the failed operation, the server's message and its Retry-After value."""
         advice = f"; {_ADVICE[status]}" if status in _ADVICE else ""
         code = "" if status is None else f" with status {status}"
         reason = message or ("no response" if status is None else "")
-        super().__init__(f"{what} failed{code}{f': {reason}' if reason else ''}{advice}")
-        self.what = what
+        super().__init__(f"{subject} failed{code}{f': {reason}' if reason else ''}{advice}")
+        self.subject = subject
         self.status = status
         self.message = message
         self.retry_after_s = retry_after_s
 
 
-def failure_from(value: object, what: str) -> ApiFailure:
+def failure_from(value: object, subject: str) -> ApiFailure:
     """Convert a Status object from a watch stream to an `ApiFailure`."""
     status = mapping(value)
     code = status.get("code")
     seconds = mapping(status.get("details")).get("retryAfterSeconds")
     return ApiFailure(
-        what,
+        subject,
         code if isinstance(code, int) and not isinstance(code, bool) else 500,
         text(status.get("message"))[:200],
         float(seconds) if isinstance(seconds, int) and 0 < seconds < 1 << 31 else 0.0,

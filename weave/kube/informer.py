@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Generic, TypeVar
 
-from weave.kube.reflector import Change, ObjectDeleted, Synced, Upsert
+from weave.kube.reflector import Change, InitialListDone, ObjectDeleted, Upsert
 from weave.kube.resource import Object
 
 T = TypeVar("T")
@@ -72,7 +72,7 @@ class Informer(Generic[T]):
                     updates += self._set(key, self._parse(value))
                 case ObjectDeleted(key):
                     updates += self._set(key, None)
-                case Synced():
+                case InitialListDone():
                     self.is_synced = True
         if updates or self.is_synced != was_synced:
             for subscriber in self._subscribers:

@@ -45,7 +45,7 @@ def _exec_router(options: NodeOptions) -> None:
             "-P",
             "-m",
             "weave.router",
-            *options.router_arguments(seed, accepts_another=has_second_password(options)),
+            *options.router_arguments(seed, accepts_second_password=has_second_password(options)),
         ]
         os.execv(sys.executable, arguments)  # noqa: S606 - weave's own module
 

@@ -16,8 +16,8 @@ a watch from the newer version, and sends nothing until it has caught up. The fi
 cache (version "0"); later lists must be current, so that the state never moves backwards.
 
 The caller runs the step in `action`, and reports the outcome to a method such as `listed` or `failed`. That method
-returns the changes to the objects. Invariant: after `Synced`, the upserts and deletions add up to the last list plus
-the watch events since.
+returns the changes to the objects. Invariant: after `InitialListDone`, the upserts and deletions add up to the last
+list plus the watch events since.
 """
 
 import json
@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 from weave.kube import limits
-from weave.kube.backoff import Backoff
+from weave.kube.backoff import ApiBackoff
 from weave.kube.failure import BAD_REQUEST, DENIED, FORBIDDEN, GONE, NOT_FOUND, TOO_LARGE, ApiFailure, failure_from
 from weave.kube.resource import Object, key_of, mapping, metadata, sequence, text, version_of
 
@@ -39,7 +39,7 @@ CACHED = "0"
 
 
 @dataclass(frozen=True, slots=True)
-class List:
+class ListRequest:
     """Request one page of a list from the API server."""
 
     limit: int
@@ -59,7 +59,7 @@ class WatchRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Compare:
+class VersionCheck:
     """List a single object, to learn the server's current resource version."""
 
 
@@ -70,7 +70,7 @@ class Wait:
     until: float
 
 
-Action: TypeAlias = List | WatchRequest | Compare | Wait
+Action: TypeAlias = ListRequest | WatchRequest | VersionCheck | Wait
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,12 +89,12 @@ class ObjectDeleted:
 
 
 @dataclass(frozen=True, slots=True)
-class Synced:
+class InitialListDone:
     """The reflector has delivered the complete initial list of objects."""
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class WatchHealth:
     """The health of the watch. The reflector reports it whenever the health changes."""
 
     is_healthy: bool
@@ -105,7 +105,7 @@ class State:
     """RBAC forbids reading the kind."""
 
 
-Change: TypeAlias = Upsert | ObjectDeleted | Synced | State
+Change: TypeAlias = Upsert | ObjectDeleted | InitialListDone | WatchHealth
 
 
 class Reflector:
@@ -135,11 +135,11 @@ class Reflector:
         """The server's resource version must be checked for a rollback (etcd restore) before the next watch."""
         self._opened_at: float | None = None
         self._had_event = False
-        self._backoff = Backoff(rng)
+        self._backoff = ApiBackoff(rng)
         self._was_outdated = False
         """The server reported a version as expired, and no watch has succeeded since."""
-        self._next: Action = List(self._page, "", CACHED)
-        self._state: State | None = None
+        self._next: Action = ListRequest(self._page, "", CACHED)
+        self._state: WatchHealth | None = None
 
     @property
     def action(self) -> Action:
@@ -153,7 +153,7 @@ class Reflector:
 
     # --- outcomes of a list --------------------------------------------------------------------------------------
 
-    def listed(self, page: object, now: float) -> list[Change]:
+    def handle_page(self, page: object, now: float) -> list[Change]:
         """Process one page of a list response."""
         items = mapping(page).get("items")
         if not isinstance(items, list) and items is not None:
@@ -162,15 +162,15 @@ class Reflector:
             many = f"there are more than {limits.MAX_OBJECTS} objects"
             return self.failed(ApiFailure(f"listing {self._kind}", TOO_LARGE, many), now)
         changes: list[Change] = []
-        for item in sequence(items):
-            key = self._object(item, changes)
+        for entry in sequence(items):
+            key = self._object(entry, changes)
             if key is not None:
                 self._seen.add(key)
         self._page_failures = 0
         self._continuation = text(metadata(page).get("continue"))
         if self._continuation:
             self._backoff.responded()
-            self._next = List(self._page, self._continuation)
+            self._next = ListRequest(self._page, self._continuation)
             return changes
         return [*changes, *self._complete(version_of(page), now)]
 
@@ -186,7 +186,7 @@ class Reflector:
         self._must_compare = False
         self._watch()
         self.is_synced = True
-        return [*deleted, Synced(), *self._notify(self._healthy())]
+        return [*deleted, InitialListDone(), *self._notify(self._healthy())]
 
     def _forget_unseen(self) -> list[Change]:
         deleted = sorted(self._versions.keys() - self._seen)
@@ -204,7 +204,7 @@ class Reflector:
         self._backoff.responded()
         return self._notify(self._healthy())
 
-    def line(self, line: bytes, now: float) -> list[Change]:
+    def handle_line(self, line: bytes, now: float) -> list[Change]:
         """Process one line of the watch stream, which is one JSON event; return the resulting changes."""
         try:
             event = mapping(json.loads(line))
@@ -214,9 +214,9 @@ class Reflector:
         value = event.get("object")
         match event.get("type"):
             case "ADDED" | "MODIFIED":
-                return self._moved(value, self._object)
+                return self._handle_event(value, self._object)
             case "DELETED":
-                return self._moved(value, self._deleted)
+                return self._handle_event(value, self._deleted)
             case "BOOKMARK":
                 self._advance(value)
                 return []
@@ -226,7 +226,7 @@ class Reflector:
                 self.skipped += 1
                 return []
 
-    def _moved(self, value: object, take: Callable[[object, list[Change]], object]) -> list[Change]:
+    def _handle_event(self, value: object, take: Callable[[object, list[Change]], object]) -> list[Change]:
         changes: list[Change] = []
         take(value, changes)
         self._advance(value)
@@ -240,7 +240,8 @@ class Reflector:
             self._succeeded()
 
     def _object(self, value: object, changes: list[Change]) -> str | None:
-        key, version = key_of(value), version_of(value)
+        key = key_of(value)
+        version = version_of(value)
         if key is None or not version or not isinstance(value, dict):
             self.skipped += 1
             return None
@@ -261,7 +262,8 @@ class Reflector:
 
     def closed(self, now: float) -> list[Change]:
         """Record that the server, the network or the client's deadline closed the watch without an error."""
-        opened, self._opened_at = self._opened_at, None
+        opened = self._opened_at
+        self._opened_at = None
         lasted = 0.0 if opened is None else now - opened
         requested_s = self._next.timeout_s if isinstance(self._next, WatchRequest) else 0
         self._must_compare = not self._had_event or lasted < requested_s
@@ -276,8 +278,8 @@ class Reflector:
             self._back_off(now)
         return []
 
-    def compared(self, page: object, now: float) -> list[Change]:
-        """Handle the response to a `Compare` request, which reads the API server's current resource version.
+    def handle_version_check(self, page: object, now: float) -> list[Change]:
+        """Handle the response to a `VersionCheck` request, which reads the API server's current resource version.
 
         List again if that version is older than the last version seen. Otherwise resume the watch.
         """
@@ -288,7 +290,7 @@ class Reflector:
         self._must_compare = False
         if _is_older(current, self._version):
             self._relist()
-            self._next = List(self._page, "")
+            self._next = ListRequest(self._page, "")
         else:
             self._watch()
         return []
@@ -302,13 +304,13 @@ class Reflector:
         status = failure.status
         self._backoff.failed(status)
         if status == GONE:
-            return self._outdated(now)
+            return self._handle_expired_version(now)
         if status == TOO_LARGE:
-            self._too_large()
+            self._handle_oversized_response()
         if status == NOT_FOUND:
             self._relist()
             if self._may_be_absent and self._is_deleted(now):
-                return self._absent(now)
+                return self._handle_missing_resource(now)
         if self._continuation:
             self._page_failed(status)
         if status in DENIED or status == NOT_FOUND:
@@ -316,9 +318,9 @@ class Reflector:
         else:
             floor = min(failure.retry_after_s, limits.MAX_RETRY_AFTER_S)
             self._back_off(now, floor * self._rng.uniform(1.0, 1.25))
-        return self._notify(State(is_healthy=False, message=str(failure), is_forbidden=status == FORBIDDEN))
+        return self._notify(WatchHealth(is_healthy=False, message=str(failure), is_forbidden=status == FORBIDDEN))
 
-    def _outdated(self, now: float) -> list[Change]:
+    def _handle_expired_version(self, now: float) -> list[Change]:
         """List again after HTTP 410 (resource version too old): immediately the first time, then with backoff."""
         if self._continuation:
             self._note_stale_list()
@@ -327,7 +329,7 @@ class Reflector:
         self._relist()
         self._had_event = False
         if is_first:
-            self._next = List(self._page, "")
+            self._next = ListRequest(self._page, "")
         else:
             self._back_off(now)
         return []
@@ -346,10 +348,10 @@ class Reflector:
         if self._stale_lists >= limits.MAX_STALE_PAGES:
             self._page = 0
 
-    def _too_large(self) -> None:
+    def _handle_oversized_response(self) -> None:
         """List again after an oversized response, with smaller pages unless that response came from the watch cache."""
         before = self._page or limits.PAGE_OBJECTS
-        was_cached = isinstance(self._next, List) and self._next.version == CACHED
+        was_cached = isinstance(self._next, ListRequest) and self._next.version == CACHED
         self._relist()
         self._page = before if was_cached else max(1, before // 4)
 
@@ -364,15 +366,15 @@ class Reflector:
             self._missed_since = now
         return not self._versions or now - self._missed_since >= limits.DENIED_RETRY_S
 
-    def _absent(self, now: float) -> list[Change]:
+    def _handle_missing_resource(self, now: float) -> list[Change]:
         deleted = self._forget_unseen()
         self._wait(now + self._backoff.after_absence())
-        changes: list[Change] = [*deleted, *([] if self.is_synced and not deleted else [Synced()])]
+        changes: list[Change] = [*deleted, *([] if self.is_synced and not deleted else [InitialListDone()])]
         self.is_synced = True
         return [
             *changes,
             *self._notify(
-                State(is_healthy=True, message=f"{self._kind} are not installed in this cluster", is_absent=True)
+                WatchHealth(is_healthy=True, message=f"{self._kind} are not installed in this cluster", is_absent=True)
             ),
         ]
 
@@ -411,16 +413,16 @@ class Reflector:
     def _resume(self) -> None:
         if not self._version:
             is_first = not self.is_synced and not self.relists and not self._continuation
-            self._next = List(self._page, self._continuation, CACHED if is_first else "")
+            self._next = ListRequest(self._page, self._continuation, CACHED if is_first else "")
         elif self._must_compare:
-            self._next = Compare()
+            self._next = VersionCheck()
         else:
             self._watch()
 
-    def _healthy(self) -> State:
-        return State(is_healthy=True, message=f"watching {self._kind}")
+    def _healthy(self) -> WatchHealth:
+        return WatchHealth(is_healthy=True, message=f"watching {self._kind}")
 
-    def _notify(self, state: State) -> list[Change]:
+    def _notify(self, state: WatchHealth) -> list[Change]:
         if state == self._state:
             return []
         self._state = state

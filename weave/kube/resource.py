@@ -18,11 +18,11 @@ class Resource:
     plural: str
     kind: str
 
-    def path(self, namespace: str | None = None, name: str | None = None, sub: str | None = None) -> str:
+    def path(self, namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
         """Return the API path of this kind: for the whole cluster, for one namespace, or for one object."""
         segments = ["api", self.version] if not self.group else ["apis", self.group, self.version]
         segments += ["namespaces", namespace] if namespace else []
-        segments += [self.plural, *([name] if name else []), *([sub] if sub else [])]
+        segments += [self.plural, *([name] if name else []), *([subresource] if subresource else [])]
         return "".join(f"/{quote(segment, safe='')}" for segment in segments)
 
 
@@ -77,7 +77,8 @@ def metadata(value: object) -> Mapping[str, object]:
 def key_of(value: object) -> str | None:
     """Return `namespace/name`, or the name if there is no namespace; None if there is no name."""
     meta = metadata(value)
-    name, namespace = text(meta.get("name")), text(meta.get("namespace"))
+    name = text(meta.get("name"))
+    namespace = text(meta.get("namespace"))
     if not name:
         return None
     return f"{namespace}/{name}" if namespace else name

@@ -1,7 +1,7 @@
 """List and watch one kind of object indefinitely: the I/O shell around the `Reflector`.
 
 There is one request at a time, and a watch is decoded line by line. A slow `deliver` callback applies backpressure, and
-at worst the server closes the watch. API failures are delivered as `State`.
+at worst the server closes the watch. API failures are delivered as `WatchHealth`.
 """
 
 import logging
@@ -15,7 +15,7 @@ import trio
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.failure import ApiFailure
-from weave.kube.reflector import Change, Compare, List, Reflector, State, Wait, WatchRequest
+from weave.kube.reflector import Change, ListRequest, Reflector, VersionCheck, Wait, WatchHealth, WatchRequest
 from weave.kube.resource import Resource
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
@@ -53,7 +53,7 @@ async def list_and_watch(
 
     async def forward(changes: Sequence[Change]) -> None:
         for change in changes:
-            if isinstance(change, State):
+            if isinstance(change, WatchHealth):
                 log.log(
                     logging.INFO if change.is_healthy else logging.WARNING,
                     "kubernetes",
@@ -68,7 +68,7 @@ async def list_and_watch(
             case Wait(until):
                 await trio.sleep_until(until)
                 machine.waited()
-            case List() | Compare():
+            case ListRequest() | VersionCheck():
                 await forward(await _list(client, resource, action, machine, selection or {}))
             case WatchRequest():
                 await _watch(client, resource, action, machine, selection or {}, forward)
@@ -77,17 +77,21 @@ async def list_and_watch(
 
 
 async def _list(
-    client: KubeClient, resource: Resource, action: List | Compare, machine: Reflector, selection: Mapping[str, str]
+    client: KubeClient,
+    resource: Resource,
+    action: ListRequest | VersionCheck,
+    reflector: Reflector,
+    selection: Mapping[str, str],
 ) -> Sequence[Change]:
-    request = List(1, "") if isinstance(action, Compare) else action
+    request = ListRequest(1, "") if isinstance(action, VersionCheck) else action
     try:
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             page = await client.page(resource, request, selection)
     except ApiFailure as failure:
-        return machine.failed(failure, trio.current_time())
+        return reflector.failed(failure, trio.current_time())
     except trio.TooSlowError:
-        return machine.failed(_too_slow(f"listing {resource.plural}"), trio.current_time())
-    take = machine.compared if isinstance(action, Compare) else machine.listed
+        return reflector.failed(_timeout_failure(f"listing {resource.plural}"), trio.current_time())
+    take = reflector.handle_version_check if isinstance(action, VersionCheck) else reflector.handle_page
     return take(page, trio.current_time())
 
 
@@ -95,7 +99,7 @@ async def _watch(
     client: KubeClient,
     resource: Resource,
     action: WatchRequest,
-    machine: Reflector,
+    reflector: Reflector,
     selection: Mapping[str, str],
     forward: Deliver,
 ) -> None:
@@ -103,20 +107,20 @@ async def _watch(
         async with AsyncExitStack() as stack:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
                 lines = await stack.enter_async_context(client.watch(resource, action, selection))
-            await forward(machine.opened(trio.current_time()))
+            await forward(reflector.opened(trio.current_time()))
             async for line in lines:
-                await forward(machine.line(line, trio.current_time()))
-                if machine.action is not action:
+                await forward(reflector.handle_line(line, trio.current_time()))
+                if reflector.action is not action:
                     return
-        changes = machine.closed(trio.current_time())
+        changes = reflector.closed(trio.current_time())
     except ApiFailure as failure:
-        is_silent_end = machine.is_open and failure.status is None
+        is_silent_end = reflector.is_open and failure.status is None
         now = trio.current_time()
-        changes = machine.closed(now) if is_silent_end else machine.failed(failure, now)
+        changes = reflector.closed(now) if is_silent_end else reflector.failed(failure, now)
     except trio.TooSlowError:
-        changes = machine.failed(_too_slow(f"watching {resource.plural}"), trio.current_time())
+        changes = reflector.failed(_timeout_failure(f"watching {resource.plural}"), trio.current_time())
     await forward(changes)
 
 
-def _too_slow(what: str) -> ApiFailure:
-    return ApiFailure(what, None, f"no response within {limits.REQUEST_DEADLINE_S:g} s")
+def _timeout_failure(subject: str) -> ApiFailure:
+    return ApiFailure(subject, None, f"no response within {limits.REQUEST_DEADLINE_S:g} s")

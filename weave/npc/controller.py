@@ -276,7 +276,7 @@ class Controller:
         placed = self._place(endpoints)
         plan = plan_requests(placed.cluster, placed.local)
         self._proxied_domains = plan.domains
-        steering = await self.http.follow(plan, endpoints, placed.cluster.joined_endpoints)
+        steering = await self.http.load_rules(plan, endpoints, placed.cluster.joined_endpoints)
         cluster = without_requests(placed.cluster) if steering is None else placed.cluster
         rules = replace(self._compiler.compile(cluster, placed.local), steering=steering)
         self.names.follow(rules)

@@ -29,7 +29,7 @@ from weave.labels import LABELS_UNKNOWN
 from weave.npc.endpoints import MeshHost, RouterEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.manifests import NAME_LABEL
-from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, Cluster, Key, Namespace, Node, Pod
+from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Key, Namespace, Node, Pod
 from weave.npc.ruleset.compiler import LocalPods
 
 NAMELESS = "nameless"
@@ -50,7 +50,7 @@ class Mode(Enum):
 class Placed:
     """The input of the ruleset compiler: all policies and pods, with the IPs that the router has assigned."""
 
-    cluster: Cluster
+    cluster: ClusterSnapshot
     local: LocalPods
     pending: frozenset[Key] = frozenset()
     """The local pods that are not admitted yet, because the source has not reported them or their namespaces."""
@@ -58,7 +58,10 @@ class Placed:
 
 @dataclass(slots=True)
 class Placement:
-    """Combines a `Cluster` with the interfaces and IPs from the router. Unchanged pods keep their object identity."""
+    """Combines a `ClusterSnapshot` with the interfaces and IPs from the router.
+
+    Unchanged pods keep their object identity.
+    """
 
     mode: Mode
     _made: dict[Key, Pod] = field(default_factory=dict)
@@ -70,7 +73,9 @@ class Placement:
     _nodes: tuple[Mapping[str, Node], str] = ({}, "")
     """The cached result of `_merge_hosts` for `_node_inputs`."""
 
-    def place(self, cluster: Cluster, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()) -> Placed:
+    def place(
+        self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()
+    ) -> Placed:
         """Add the router's pod and node IPs to the cluster; return that cluster and the pods of this host."""
         placed = (self._kubernetes if self.mode is Mode.KUBERNETES else self._containers)(cluster, endpoints)
         if (cluster.nodes, endpoints, hosts) != self._node_inputs:
@@ -79,7 +84,7 @@ class Placement:
         nodes, own = self._nodes
         return replace(placed, cluster=replace(placed.cluster, nodes=nodes), local=replace(placed.local, node=own))
 
-    def _kubernetes(self, cluster: Cluster, endpoints: Sequence[RouterEndpoint]) -> Placed:
+    def _kubernetes(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> Placed:
         here: dict[Key, set[IPAddress]] = {}
         secondary: dict[Key, set[IPAddress]] = {}
         others: set[IPAddress] = set()
@@ -111,7 +116,7 @@ class Placement:
             replace(cluster, pods=pods), LocalPods(local, frozenset(others)), frozenset(here.keys() - known.keys())
         )
 
-    def _containers(self, cluster: Cluster, endpoints: Sequence[RouterEndpoint]) -> Placed:
+    def _containers(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> Placed:
         groups: dict[_Home, list[RouterEndpoint]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
@@ -128,7 +133,7 @@ class Placement:
         everything = replace(cluster, pods=made, namespaces=self._all_namespaces(cluster, made))
         return Placed(everything, LocalPods(local, frozenset(others)))
 
-    def _all_namespaces(self, cluster: Cluster, pods: Mapping[Key, Pod]) -> Mapping[str, Namespace]:
+    def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[Key, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
         missing = sorted({key.namespace for key in pods} - cluster.namespaces.keys())
         if self._namespaces[0] is not cluster.namespaces or missing != list(self._implied):

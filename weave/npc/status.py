@@ -22,7 +22,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from weave.addresses import ip_address
-from weave.api.server.connection import BoundedStream, Shared, serve_connection
+from weave.api.server.connection import BoundedStream, ServerState, serve_connection
 from weave.api.server.rebinding import LocalOnly
 from weave.api.server.sockets import identity, listen_tcp, listen_unix, remove_unix
 from weave.defaults import MAX_PORT
@@ -34,7 +34,16 @@ from weave.npc.denials import KEPT_S
 from weave.npc.explain.unmatched import ineffective_peers, unmatched
 from weave.npc.metrics import CONTENT_TYPE, exposition
 from weave.npc.policy.matching import Policies
-from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, Cluster, Direction, Namespace, Node, Pod, Protocol, Tier
+from weave.npc.policy.model import (
+    SERVICE_ACCOUNT_LABEL,
+    ClusterSnapshot,
+    Direction,
+    Namespace,
+    Node,
+    Pod,
+    Protocol,
+    Tier,
+)
 from weave.npc.policy.objects import MESH_ADDRESS
 from weave.npc.policy.workloads import SERVICE_NAME_LABEL
 from weave.npc.ruleset.interpreter import FirstPacket, trace
@@ -81,7 +90,7 @@ async def serve_tcp(
 
 
 async def _serve(app: ASGIApp, listener: trio.SocketListener, started: Callable[[], None]) -> None:
-    shared = Shared(app, log, IDLE_DEADLINE_S)
+    shared = ServerState(app, log, IDLE_DEADLINE_S)
     room = trio.CapacityLimiter(MAX_CONNECTIONS)
 
     async def serve_one(accepted: trio.SocketStream) -> None:
@@ -161,7 +170,7 @@ async def _dropped() -> Mapping[str, int]:
 
 def _status(controller: Controller, _: Request) -> object:
     rules, placed, done = controller.enforcer.loaded, controller.placed, controller.enforcer.counts
-    cluster = Cluster() if placed is None else placed.cluster
+    cluster = ClusterSnapshot() if placed is None else placed.cluster
     return {
         "ready": controller.is_ready,
         "trouble": controller.error,
@@ -227,7 +236,7 @@ def _state(controller: Controller, _: Request) -> object:
     }
 
 
-def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
+def _joined_clusters(cluster: ClusterSnapshot) -> Mapping[str, object]:
     """Return the local cluster's name and ranges, and other clusters' endpoints, formatted as in `GET /endpoints`."""
     identity = cluster.identity
     if not identity.name:
@@ -251,7 +260,7 @@ def _joined_clusters(cluster: Cluster) -> Mapping[str, object]:
     }
 
 
-def _manifests(cluster: Cluster) -> Iterator[object]:
+def _manifests(cluster: ClusterSnapshot) -> Iterator[object]:
     for namespace in cluster.namespaces.values():
         yield _manifest(namespace, {})
     for node in cluster.nodes.values():
@@ -288,7 +297,7 @@ def _manifests(cluster: Cluster) -> Iterator[object]:
         )
 
 
-def _service_manifests(cluster: Cluster) -> Iterator[object]:
+def _service_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
     """Yield the manifests of services and EndpointSlices.
 
     The response to `GET /policy/state` lists these manifests under a separate JSON key, which older CLIs ignore.
@@ -341,7 +350,7 @@ def _unmatched(controller: Controller, request: Request) -> object:
     The query parameter `near` lists pod IPs. If it is given, NetworkPolicies are checked only in those pods'
     namespaces.
     """
-    cluster = Cluster() if controller.placed is None else controller.placed.cluster
+    cluster = ClusterSnapshot() if controller.placed is None else controller.placed.cluster
     near = set(map(ip_address, filter(None, request.query_params.get("near", "").split(","))))
     namespaces = {pod.namespace for pod in cluster.pods.values() if near & set(pod.addresses)} if near else None
     return {
@@ -351,8 +360,8 @@ def _unmatched(controller: Controller, request: Request) -> object:
 
 def _selecting(controller: Controller, request: Request) -> object:
     """Return the policies that select the pod whose IP is `?address=`, by direction and in evaluation order."""
-    policies = Policies(Cluster() if controller.placed is None else controller.placed.cluster)
-    pod = policies.end(ip_address(request.query_params.get("address", ""))).pod
+    policies = Policies(ClusterSnapshot() if controller.placed is None else controller.placed.cluster)
+    pod = policies.endpoint(ip_address(request.query_params.get("address", ""))).pod
     return {
         "policies": []
         if pod is None
@@ -361,7 +370,7 @@ def _selecting(controller: Controller, request: Request) -> object:
             for direction in Direction
             for name in (
                 *(policy.name for policy in policies.tier(pod, direction, Tier.ADMIN)),
-                *(f"{policy.namespace}/{policy.name}" for policy in policies.governing(pod, direction)),
+                *(f"{policy.namespace}/{policy.name}" for policy in policies.selecting_policies(pod, direction)),
                 *(policy.name for policy in policies.tier(pod, direction, Tier.BASELINE)),
             )
         ]

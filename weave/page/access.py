@@ -23,7 +23,7 @@ class Access:
     token: str = ""
     """The token of `--ui-token-file`, or empty."""
 
-    def objection(self, request: Request) -> tuple[int, str] | None:
+    def denial(self, request: Request) -> tuple[int, str] | None:
         """Return the HTTP status and the reason for denying a request; None if access is allowed."""
         scheme, _, given = request.headers.get("authorization", "").partition(" ")
         if self.token and scheme.lower() == "bearer" and hmac.compare_digest(given.encode(), self.token.encode()):

@@ -35,7 +35,7 @@ def document() -> tuple[str, str]:
             "base-uri 'none'",
             "form-action 'none'",
             "frame-ancestors 'none'",
-            *(f"{kind}-src 'sha256-{found}'" for kind, found in hashes.items()),
+            *(f"{kind}-src 'sha256-{digest}'" for kind, digest in hashes.items()),
         ]
     )
 

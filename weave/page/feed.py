@@ -25,7 +25,7 @@ MAX_FLOWS = 2000
 
 
 @dataclass(frozen=True, slots=True)
-class Latest:
+class SectionData:
     """The cached data of one section of the web UI."""
 
     text: str
@@ -35,57 +35,63 @@ class Latest:
 
 
 @dataclass(slots=True)
-class PagePart:
+class PageSection:
     """One section of the web UI, with its cached data."""
 
-    read: Callable[[], Awaitable[Latest]]
+    read: Callable[[], Awaitable[SectionData]]
     interval_s: float
-    data: Latest = field(default_factory=lambda: Latest(""))
+    data: SectionData = field(default_factory=lambda: SectionData(""))
     read_at: float = float("-inf")
     lock: trio.Lock = field(default_factory=trio.Lock)
 
-    async def latest(self) -> Latest:
+    async def latest(self) -> SectionData:
         """Return the cached data; refresh the data first if it is older than the refresh interval."""
         async with self.lock:
             if trio.current_time() >= self.read_at + self.interval_s:
                 try:
                     self.data = await self.read()
                 except WeaveError as exc:
-                    self.data = Latest(to_json({"Error": str(exc)}))
+                    self.data = SectionData(to_json({"Error": str(exc)}))
                 self.read_at = trio.current_time()
             return self.data
 
 
-def parts_of(control: Control) -> Mapping[str, PagePart]:
+def sections_of(control: Control) -> Mapping[str, PageSection]:
     """Return the sections of a router's web UI."""
     overview = Overview(to_json)
 
-    async def report() -> Latest:
-        return Latest(*overview.render(control.report(), control.components.networks.reports()))
+    async def report() -> SectionData:
+        return SectionData(*overview.render(control.report(), control.components.networks.reports()))
 
-    async def flows() -> Latest:
-        found = await control.components.flows.report(FlowQuery())
-        rows = sorted(found["Flows"], key=lambda row: row["Verdict"] != "denied")
-        return Latest(
-            to_json({**found, "Flows": rows[:MAX_FLOWS], "LeftOut": found["LeftOut"] + max(0, len(rows) - MAX_FLOWS)})
+    async def flows() -> SectionData:
+        flows_report = await control.components.flows.report(FlowQuery())
+        rows = sorted(flows_report["Flows"], key=lambda row: row["Verdict"] != "denied")
+        return SectionData(
+            to_json(
+                {
+                    **flows_report,
+                    "Flows": rows[:MAX_FLOWS],
+                    "LeftOut": flows_report["LeftOut"] + max(0, len(rows) - MAX_FLOWS),
+                }
+            )
         )
 
-    async def pairs() -> Latest:
-        return Latest(to_json(compact(await control.components.flows.report(FlowQuery()), overview)))
+    async def pairs() -> SectionData:
+        return SectionData(to_json(compact(await control.components.flows.report(FlowQuery()), overview)))
 
-    async def check() -> Latest:
-        found = await control.components.diagnosis.check(None, None, None)
-        return Latest(to_json({key: found[key] for key in ("Verdict", "Findings", "Summary")}))
+    async def check() -> SectionData:
+        check_report = await control.components.diagnosis.check(None, None, None)
+        return SectionData(to_json({key: check_report[key] for key in ("Verdict", "Findings", "Summary")}))
 
     return {
-        "report": PagePart(report, 1.0),
-        "flows": PagePart(flows, 1.5),
-        "pairs": PagePart(pairs, 1.5),
-        "check": PagePart(check, 10.0),
+        "report": PageSection(report, 1.0),
+        "flows": PageSection(flows, 1.5),
+        "pairs": PageSection(pairs, 1.5),
+        "check": PageSection(check, 10.0),
     }
 
 
-def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
+def compact(flows_report: FlowsReport, overview: Overview) -> Mapping[str, object]:
     """Return the flows in the web UI's compact format: one array per flow, about a sixth of the usual size.
 
     An array identifies its source and destination only by IP. The result's key `Ends` maps each IP to its details, such
@@ -93,7 +99,7 @@ def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
     """
     ends = {
         end["Address"]: end
-        for row in found["Flows"]
+        for row in flows_report["Flows"]
         for end in (row["From"], row["To"])
         if end["Address"] not in overview.listed
     }
@@ -111,12 +117,12 @@ def compact(found: FlowsReport, overview: Overview) -> Mapping[str, object]:
                 row["Policy"],
                 row["Host"],
             )
-            for row in found["Flows"]
+            for row in flows_report["Flows"]
         ],
         "Ends": {address: {**end, "Workload": workload_at(end, overview.workloads)} for address, end in ends.items()},
-        "Requests": found["Requests"],
-        "Missing": found["Missing"],
-        "LeftOut": found["LeftOut"],
+        "Requests": flows_report["Requests"],
+        "Missing": flows_report["Missing"],
+        "LeftOut": flows_report["LeftOut"],
     }
 
 

@@ -11,7 +11,7 @@ from weave.addresses import IPNetwork, ip_interface, ip_network
 from weave.api.networks import NetworkReport
 from weave.api.report import EndpointReport, NameReport, Report
 from weave.api.text.hosts import EXPOSE, host_rows, is_encrypted
-from weave.api.workloads import Membership, addresses_of, memberships
+from weave.api.workloads import WorkloadMembership, addresses_of, memberships
 
 MAX_ROWS = 5000
 """The maximum number of containers, and of DNS names, in the web UI."""
@@ -40,9 +40,12 @@ class Overview:
         If only the hosts' measurements and counters have changed, the previous overview is returned again, with its old
         measurements. The list of hosts is always current.
         """
-        endpoints, names = report["Endpoints"], None if report["DNS"] is None else report["DNS"]["Entries"]
+        endpoints = report["Endpoints"]
+        names = None if report["DNS"] is None else report["DNS"]["Entries"]
         if endpoints is not self._endpoints or names is not self._names or networks != self._networks:
-            self._endpoints, self._names, self._networks = endpoints, names, networks
+            self._endpoints = endpoints
+            self._names = names
+            self._networks = networks
             self._counts = Counter(row["Peer"] for row in endpoints if row["ContainerID"] != EXPOSE)
             members = list(memberships(report))
             self.workloads = {address: member.workload for row, member in members for address in addresses_of(row)}
@@ -54,7 +57,7 @@ class Overview:
             {**row, "Encrypted": is_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
             for row in host_rows(report, self._counts)
         ]
-        rest = _rest(report)
+        rest = _summary(report)
         steady = self._lists, rest, [(row["Name"], row["State"]) for row in hosts]
         hosts_text = self._to_json(hosts)
         if steady != self._steady:
@@ -63,7 +66,7 @@ class Overview:
         return self._text, hosts_text
 
 
-def _rest(report: Report) -> Mapping[str, object]:
+def _summary(report: Report) -> Mapping[str, object]:
     from weave.features.diagnosis.findings.mesh import unreachable_hosts  # loaded when the web UI is opened
 
     return {
@@ -94,32 +97,32 @@ def _rest(report: Report) -> Mapping[str, object]:
                 "Name": row["Name"],
                 "Addresses": row["Addresses"],
                 "Ports": row["Ports"],
-                "Up": sum(item["State"] == "up" for item in row["Backends"]),
+                "Up": sum(backend["State"] == "up" for backend in row["Backends"]),
                 "Containers": len(row["Backends"]),
                 "Of": row["Of"],
                 "Backends": row["Backends"],
-                "ExternalIPs": [item["Address"] for item in row["Outside"]],
+                "ExternalIPs": [vip["Address"] for vip in row["Outside"]],
             }
             for row in report["Services"]
         ],
         "Outside": [
             {
-                "Address": item["Address"],
-                "For": ", ".join(item["For"]),
-                "Holder": item["Holder"],
+                "Address": vip["Address"],
+                "For": ", ".join(vip["For"]),
+                "Holder": vip["Holder"],
                 "Others": [
                     {"Host": host["NickName"], "State": host["State"], "Reason": host["Reason"]}
-                    for host in item["Hosts"]
+                    for host in vip["Hosts"]
                     if host["State"] != "holds"
                 ],
             }
-            for item in report["Outside"]
+            for vip in report["Outside"]
         ],
     }
 
 
 def _lists(
-    report: Report, members: Sequence[tuple[EndpointReport, Membership]], networks: Sequence[NetworkReport]
+    report: Report, members: Sequence[tuple[EndpointReport, WorkloadMembership]], networks: Sequence[NetworkReport]
 ) -> Mapping[str, object]:
     """Return the container and DNS name lists, truncated to `MAX_ROWS`, with their total counts."""
 

@@ -39,7 +39,8 @@ def query_routes(control: Control, access: Access) -> Sequence[Route]:
 
     async def check(query: Mapping[str, str]) -> object:
         report = control.report()
-        source, destination = _container_ip(report, query.get("from", "")), query.get("to", "")
+        source = _container_ip(report, query.get("from", ""))
+        destination = query.get("to", "")
         if not any(destination in service["Addresses"] for service in report["Services"]):
             _container_ip(report, destination)
         return await control.components.diagnosis.check(source, destination, query.get("port") or None, repair=False)
@@ -86,7 +87,7 @@ class _Query:
         return response
 
     def _refusal(self, request: Request) -> Response | None:
-        if (refused := self.access.objection(request)) is not None:
+        if (refused := self.access.denial(request)) is not None:
             return refusal(refused[0], "refused", refused[1])
         if HEADER not in request.headers or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
             return refusal(

@@ -18,7 +18,7 @@ from weave.api.server.connection import ENDED
 from weave.api.server.replies import refusal
 from weave.page.access import NOT_HERE, Access
 from weave.page.document import document
-from weave.page.feed import Latest, PagePart, parts_of
+from weave.page.feed import PageSection, SectionData, sections_of
 from weave.page.queries import query_routes
 
 MAX_VIEWERS = 16
@@ -60,12 +60,12 @@ class _Events:
     """The ASGI application that streams updates of the web UI's sections to the browser."""
 
     def __init__(self, control: Control, access: Access) -> None:
-        self._parts = parts_of(control)
+        self._sections = sections_of(control)
         self._access = access
         self._viewers = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        refused = self._access.objection(Request(scope))
+        refused = self._access.denial(Request(scope))
         if refused is None and self._viewers >= MAX_VIEWERS:
             refused = 503, f"viewer limit reached: {self._viewers} pages are open already; close one"
         if refused is not None:
@@ -87,25 +87,27 @@ class _Events:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_cancel_at_disconnect, receive, nursery.cancel_scope)
             nursery.start_soon(_cancel_at_stop, scope["state"][ENDED], nursery.cancel_scope)
-            for name, part in self._parts.items():
+            for name, part in self._sections.items():
                 if name != omitted:
                     nursery.start_soon(partial(_send_changes, name, part, send, turn))
         await send({"type": "http.response.body", "body": b""})
 
 
-async def _send_changes(name: str, part: PagePart, send: Send, turn: trio.Lock) -> None:
+async def _send_changes(name: str, section: PageSection, send: Send, send_lock: trio.Lock) -> None:
     """Send the data of one web UI section whenever that data changes."""
-    sent, sent_at = Latest(""), trio.current_time()
+    sent = SectionData("")
+    sent_at = trio.current_time()
     while True:
-        latest = await part.latest()
+        latest = await section.latest()
         if latest != sent or trio.current_time() > sent_at + SILENCE_S:
-            async with turn:
+            async with send_lock:
                 await send({"type": "http.response.body", "body": _event(name, latest, sent), "more_body": True})
-            sent, sent_at = latest, trio.current_time()
+            sent = latest
+            sent_at = trio.current_time()
         await trio.sleep(TICK_S)
 
 
-def _event(name: str, latest: Latest, sent: Latest) -> bytes:
+def _event(name: str, latest: SectionData, sent: SectionData) -> bytes:
     """Return the updated data of a web UI section as a server-sent event."""
     if latest.text != sent.text:
         return f"event: {name}\ndata: {latest.text}\n\n".encode()

@@ -78,10 +78,10 @@ def joined_addresses(router: Controllers) -> list[IPAddress]:
 
 
 def _cluster_routes(router: Controllers) -> "ClusterRoutes":
-    from weave.features.clusters.kernel_routes import ClusterRoutes, Interface, interfaces_of
+    from weave.features.clusters.kernel_routes import ClusterRoutes, OverlayInterface, interfaces_of
 
-    def interfaces() -> list[Interface]:
-        bridge = Interface(
+    def interfaces() -> list[OverlayInterface]:
+        bridge = OverlayInterface(
             "", router.settings.bridge, router.datapath.bridge_mac, tuple(router.datapath.bridge_addresses())
         )
         return [bridge, *interfaces_of(router.containers.attachments())]
@@ -109,8 +109,8 @@ def _controller(
     services: Services,
     pods: PodInterfaces,
 ) -> "Clusters":
-    from weave.features.clusters.controller import ClusterHost, Clusters
-    from weave.features.clusters.exchange import Imports
+    from weave.features.clusters.controller import ClusterDependencies, Clusters
+    from weave.features.clusters.exchange import ImportTargets
 
     def endpoints_changed() -> None:
         links.peers_changed()
@@ -124,8 +124,8 @@ def _controller(
         settings.cluster,
         settings.network_range,
         settings.cluster_peer,
-        ClusterHost(
-            me=router.me,
+        ClusterDependencies(
+            local_peer=router.me,
             mesh=router.mesh,
             inter_cluster=router.inter_cluster,
             store=router.disk,
@@ -133,7 +133,7 @@ def _controller(
             linked=router.linked,
             routes=routes,
             network_of=networks.network_of,
-            imports=Imports(
+            imports=ImportTargets(
                 links.joined_table, router.record_store, router.multicast.entries_changed, endpoints_changed
             ),
             routes_into=router.datapath.routes_into,
@@ -157,12 +157,12 @@ def _clusterset_ips(router: Controllers) -> "ClusterSetIps":
 
 
 def _exports(router: Controllers, clusters: "Clusters", services: Services) -> "Exports":
-    from weave.features.exports.controller import ExportHost, Exports
+    from weave.features.exports.controller import ExportDependencies, Exports
 
     assert router.inter_cluster is not None
     exports = Exports(
-        ExportHost(
-            me=router.me,
+        ExportDependencies(
+            local_peer=router.me,
             cluster=clusters.state.local,
             default_subnets=router.settings.ipalloc_default_subnet,
             inter_cluster=router.inter_cluster,

@@ -154,7 +154,7 @@ class RouterControl:
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
         """Long poll: return the endpoints' change counter and all endpoints, once the counter differs from `after`."""
-        generation = await self.components.endpoint_watch.beyond(after)
+        generation = await self.components.endpoint_watch.wait_for_change(after)
         return generation, self.components.all_endpoints()
 
     def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
@@ -180,7 +180,7 @@ class RouterControl:
 
     async def joined_generation(self, after: int | None) -> int:
         """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
-        return await self.components.clusters.endpoint_watch.beyond(after)
+        return await self.components.clusters.endpoint_watch.wait_for_change(after)
 
     def joined_endpoints(self) -> Sequence[JoinedEndpointReport]:
         """Return the endpoints (container interfaces) of the joined clusters."""

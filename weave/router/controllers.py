@@ -41,7 +41,7 @@ from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES,
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, Multicast
 from weave.controllers.links.relays import KIND as STANDBY_KIND
-from weave.controllers.links.underlay import Ability
+from weave.controllers.links.underlay import LinkCapabilities
 from weave.controllers.names.name_servers import ANSWERS_NAMES, NameServers
 from weave.controllers.names.service_names import ServiceNames
 from weave.controllers.rpc import CAPTURE
@@ -106,9 +106,9 @@ def sleeve_config(settings: Settings, state: SelfState, datapath: Datapath, psks
     )
 
 
-def ability(settings: Settings) -> Ability:
+def ability(settings: Settings) -> LinkCapabilities:
     """Return which tunnel types this host can use: the sleeve (the userspace tunnel) and VXLAN."""
-    return Ability(sleeve=has_tap(), vxlan=not settings.no_vxlan)
+    return LinkCapabilities(sleeve=has_tap(), vxlan=not settings.no_vxlan)
 
 
 def mesh_core(
@@ -255,7 +255,7 @@ class Controllers:
             secure,
             self._direct_paths(),
         )
-        remote_endpoints = RemoteEndpoints(self.link_manager.living_endpoints, self.mesh.core.nicknames)
+        remote_endpoints = RemoteEndpoints(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
         self.announced = AnnouncedAddresses(self.announced_addresses_changed)
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
@@ -288,7 +288,7 @@ class Controllers:
             None
             if self.record_store is None
             else NameServers(
-                settings, self.record_store, self.mesh, me, self.link_manager.living_endpoints, self.synced
+                settings, self.record_store, self.mesh, me, self.link_manager.reachable_endpoints, self.synced
             )
         )
         self.leases = Leases(store, self.address_manager)
@@ -353,7 +353,7 @@ class Controllers:
     def _used_addresses(self) -> frozenset[IPInterface]:
         """Return the addresses in use on this host and on reachable hosts."""
         held = {ip_interface(address) for address in self.address_manager.held()}
-        return frozenset(held.union(*(endpoint.addresses for endpoint in self.link_manager.living_endpoints())))
+        return frozenset(held.union(*(endpoint.addresses for endpoint in self.link_manager.reachable_endpoints())))
 
     def start_mesh(self) -> None:
         """Dial the configured peers. The components for the mesh and IPAM must be running."""
@@ -441,7 +441,7 @@ class Controllers:
             self.secure.on_send.subscribe(self._send_keys)
             self.secure.on_changed.subscribe(self.link_manager.peers_changed)
         if self.name_servers is not None:
-            self.exposure.on_addresses.subscribe(self.name_servers.bridge_has)
+            self.exposure.on_addresses.subscribe(self.name_servers.set_bridge_addresses)
         self.link_manager.on_links.subscribe(self.peers_changed)
         self.multicast.on_changed.subscribe(self.link_manager.peers_changed)
         self.prover.on_changed.subscribe(self.link_manager.peers_changed)

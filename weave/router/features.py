@@ -23,7 +23,7 @@ from weave.features.flows.collector import FlowCollector, flows_file
 from weave.features.flows.controller import Flows
 from weave.features.flows.endpoints import EndpointNames
 from weave.features.flows.history_file import HistoryFile, history_path
-from weave.features.hosts.controller import Hosts
+from weave.features.hosts.controller import HostAddressController
 from weave.features.networks.controller import SecondaryInterfaces
 from weave.features.networks.pod_plugin import PodPlugin
 from weave.features.networks.pods import PodInterfaces
@@ -92,7 +92,7 @@ class RouterFeatures(Controllers):
             exposure=self.exposure,
             containers=self.containers,
             vips=self.vips,
-            endpoints=lambda: [*self.endpoint_publisher.local(), *self.link_manager.living_endpoints()],
+            endpoints=lambda: [*self.endpoint_publisher.local(), *self.link_manager.reachable_endpoints()],
             joined_addresses=partial(joined_addresses, self),
         )
         self.egress = Egress(
@@ -134,7 +134,7 @@ class RouterFeatures(Controllers):
             self.services.reports,
         )
         self.policy_changes = PolicyChanges(journal_file(settings.database))
-        self.hosts = Hosts(
+        self.hosts = HostAddressController(
             self.mesh,
             self.me,
             settings.bridge,
@@ -217,7 +217,7 @@ class RouterFeatures(Controllers):
         return build_service(
             api_socket,
             self.settings,
-            me=self.me,
+            local_peer=self.me,
             store=self.disk,
             datapath=self.datapath,
             address_manager=self.address_manager,
@@ -270,14 +270,14 @@ class RouterFeatures(Controllers):
     def _flow_collector(self) -> FlowCollector:
         settings = self.settings
         return FlowCollector(
-            ends=self._endpoint_names(),
+            endpoint_names=self._endpoint_names(),
             endpoints=self.all_endpoints,
             changes=self.endpoint_watch,
             nickname=settings.nickname,
             file=flows_file(settings.socket),
-            memory=HistoryFile(history_path(settings.database), settings.nickname),
+            history_file=HistoryFile(history_path(settings.database), settings.nickname),
             policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
-            cached=self.flow_cache.take_bytes,
+            take_cached_bytes=self.flow_cache.take_bytes,
         )
 
     def report(self) -> Report:

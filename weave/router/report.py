@@ -76,7 +76,7 @@ def router_report(
         "ConnLimit": settings.conn_limit,
         "MetricsAddress": "" if settings.metrics_addr is None else join_host_port(*settings.metrics_addr),
         "Connections": _connections(settings, mesh, link_manager, mtu, now),
-        "ClusterConnections": cluster_connections(settings, mesh, link_manager.shown_links(), mtu, now),
+        "ClusterConnections": cluster_connections(settings, mesh, link_manager.reported_links(), mtu, now),
         "Peers": _peers(mesh),
         "UnicastRoutes": [{"Dest": route.destination, "Via": route.via} for route in core.unicast_routes()],
         "BroadcastRoutes": [{"Source": route.source, "Via": list(route.via)} for route in core.broadcast_routes()],
@@ -97,7 +97,7 @@ def _connections(
     settings: Settings, mesh: MeshService, link_manager: LinkManager, mtu: int, now: float
 ) -> list[ConnectionReport]:
     """Return the rows for open connections, unconnected targets and refused inbound connections, in that order."""
-    links = {link.peer: link for link in link_manager.shown_links()}
+    links = {link.peer: link for link in link_manager.reported_links()}
     live = mesh.core.connections()
     rows = [_live(settings, view, links.get(view.peer), mtu) for view in live]
     rows += [_waiting(target, now) for target in mesh.core.targets() if target.state != "connected"]

@@ -118,7 +118,7 @@ async def _serve_metrics(
 ) -> None:
     """Serve `/metrics` on its own port. If that port cannot be opened, log an error and run without the listener."""
     try:
-        await serve_public(control, host, port, only="/metrics", statistics=statistics, task_status=task_status)
+        await serve_public(control, host, port, only_path="/metrics", statistics=statistics, task_status=task_status)
     except EnvironmentFailure as exc:
         log.error("cannot start the metrics listener", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
         task_status.started(0)

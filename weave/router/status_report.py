@@ -42,7 +42,7 @@ def status_report(router: "RouterFeatures", name_rows: NameRows) -> Report:
         ),
         "Endpoints": router.all_endpoints(),
         "Links": report.link_reports(
-            router.link_manager.shown_links(),
+            router.link_manager.reported_links(),
             router.sleeve.statuses,
             tunnels,
             mtu,

@@ -8,8 +8,8 @@ from tests.conformance.policy.naive import allows
 from weave.addresses import IPAddress
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import gather, parse
-from weave.npc.policy.matching import PodConnection, Policies, end_of
-from weave.npc.policy.model import Cluster, Direction, Key, Pod, Protocol
+from weave.npc.policy.matching import PodConnection, Policies, endpoint_of
+from weave.npc.policy.model import ClusterSnapshot, Direction, Key, Pod, Protocol
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.interpreter import FirstPacket, trace
 from weave.npc.ruleset.model import PolicyRuleset
@@ -18,7 +18,7 @@ Engine = Callable[[World, Mapping[Probe, bool]], Mapping[Probe, bool]]
 """An engine gets the expected verdicts, so that the kernel engine can wait for late replies on a busy machine."""
 
 
-def cluster(world: World) -> Cluster:
+def cluster(world: World) -> ClusterSnapshot:
     """Return the values of a world."""
     return gather([parse(manifest) for manifest in world.values()])
 
@@ -115,7 +115,7 @@ def connect(source: Pod, destination: Pod, protocol: Protocol | None = None, por
     """Return the connection between two pods, over a family that both have, IPv4 first."""
     shared = {one.version for one in source.addresses} & {one.version for one in destination.addresses}
     family = min(shared, default=4)
-    return PodConnection(end_of(source, family), end_of(destination, family), protocol, port)
+    return PodConnection(endpoint_of(source, family), endpoint_of(destination, family), protocol, port)
 
 
 def passes(rules: PolicyRuleset, packet: FirstPacket) -> bool:

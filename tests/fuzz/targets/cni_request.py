@@ -28,13 +28,13 @@ def target(data: bytes) -> None:
         call = read_call(request)
         if call.interface and call.verb.value in ("ADD", "DEL", "CHECK"):
             assert is_interface_name(call.interface)
-        if call.conf.previous is not None:
-            written = json.loads(json.dumps(result_value(call.conf.previous, "1.1.0")))
-            assert read_result(Fields(written)) == call.conf.previous
+        if call.conf.previous_result is not None:
+            written = json.loads(json.dumps(result_value(call.conf.previous_result, "1.1.0")))
+            assert read_result(Fields(written)) == call.conf.previous_result
         labels_of(call)
         aliases_of(call, HOST)
         pod_name_of(call, HOST)
-        routes_of(call.conf, {}, call.conf.previous)
+        routes_of(call.conf, {}, call.conf.previous_result)
         address_requests_of(call, HOST)
     except CniError:
         return

@@ -7,7 +7,7 @@ from weave.controllers.lww import Versioned
 from weave.dns.cluster.zone import ClusterZone
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.exports import state
-from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Backend, Export, Port
+from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, ExportedBackend, ExportedPort
 from weave.names import PeerName
 from weave.wire import WireError
 
@@ -35,10 +35,10 @@ SEEDS: list[bytes] = [
     *(
         EXPORTS.encode(
             Export(
-                (Port("http", "tcp", 80), Port("", "udp", 70, 72)),
+                (ExportedPort("http", "tcp", 80), ExportedPort("", "udp", 70, 72)),
                 is_headless=is_headless,
                 labels={"a": "b"},
-                backends=(Backend(ADDRESS, "web-0", (8080, 70)),),
+                backends=(ExportedBackend(ADDRESS, "web-0", (8080, 70)),),
             )
         )
         for is_headless in (False, True)

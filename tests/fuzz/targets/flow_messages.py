@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from weave.api.flows import FlowQuery, merged
+from weave.api.flows import FlowQuery, merge_flows
 from weave.api.text.flows import render_flows
 from weave.features.flows.messages import decode_flows, decode_query, decode_requests, encode_flows, encode_query
 from weave.wire import WireError, expect_map, pack, unpack
@@ -23,7 +23,7 @@ def target(data: bytes) -> None:
         reported, more, _ = decode_flows(answer, "h1")
         assert sorted(map(str, decode_requests(answer, "h1"))) == sorted(map(str, requests))
         assert len(reported) + more == len(flows)
-        assert render_flows(merged(flows, {"h1": why}, left_out)).replace("\n", "").isprintable()
+        assert render_flows(merge_flows(flows, {"h1": why}, left_out)).replace("\n", "").isprintable()
 
 
 _END = ["web", "10.32.0.1", "h1", "c0ffee"]

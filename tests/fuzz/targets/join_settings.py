@@ -4,7 +4,7 @@ Allowed: `WireError`, or settings that fit into the host's files as they are.
 """
 
 from weave.config.options import SHARED_OPTIONS
-from weave.install.environment import OPTIONS, PEERS, with_network, with_peers, words_of
+from weave.install.environment import OPTIONS, PEERS, arguments_of, with_network, with_peers
 from weave.mesh.invitations import JoinSettings, find_token
 from weave.wire import WireError, pack
 
@@ -19,9 +19,9 @@ def target(data: bytes) -> None:
     assert JoinSettings.decode(settings.encode()) == settings
     assert f"{settings.password}\n".splitlines() == [settings.password]
     text = with_network(with_peers("", settings.peers), settings)
-    assert words_of(text, PEERS) == list(dict.fromkeys(settings.peers))
+    assert arguments_of(text, PEERS) == list(dict.fromkeys(settings.peers))
     assert len(text.splitlines()) <= 2
-    for word in words_of(text, OPTIONS):
+    for word in arguments_of(text, OPTIONS):
         assert word.partition("=")[0] in {"--password-file", *SHARED_OPTIONS}
 
 

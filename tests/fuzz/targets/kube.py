@@ -12,7 +12,7 @@ from random import Random
 from weave.errors import LocalError, RemoteError
 from weave.kube.client import LineSplitter
 from weave.kube.config import from_kubeconfig
-from weave.kube.node.membership import admit, claim, decode, encode, found, seal
+from weave.kube.node.membership import admit, claim, create_record, decode, encode, fix_seed
 from weave.kube.node.nodes import choose_targets, read_node
 from weave.kube.node.state_file import decode_membership
 from weave.kube.reflector import Reflector
@@ -27,7 +27,9 @@ NODE_OBJECT = {
         "conditions": [{"type": "NetworkUnavailable", "status": "False", "reason": "WeaveIsUp"}],
     },
 }
-SOUND = claim(seal(admit(admit(found("b", "10.32.0.0/12"), "p1", "n1"), "p2", "n2"), {"n1", "n2"}), "p2", "p1")
+SOUND = claim(
+    fix_seed(admit(admit(create_record("b", "10.32.0.0/12"), "p1", "n1"), "p2", "n2"), {"n1", "n2"}), "p2", "p1"
+)
 
 
 def _seed(mode: int, content: object) -> bytes:
@@ -78,14 +80,14 @@ def target(data: bytes) -> None:
 
 def list_and_watch(body: bytes) -> None:
     machine = Reflector("things", Random(1))
-    machine.listed({"metadata": {"resourceVersion": "1"}, "items": [OBJECT]}, 0.0)
+    machine.handle_page({"metadata": {"resourceVersion": "1"}, "items": [OBJECT]}, 0.0)
     machine.opened(0.0)
     try:
         lines = LineSplitter(1 << 16).feed(body + b"\n")
     except RemoteError:
         return
     for line in lines:
-        machine.line(line, 1.0)
+        machine.handle_line(line, 1.0)
     assert machine.action is not None
 
 
@@ -95,7 +97,7 @@ def take(mode: int, body: bytes) -> None:
     except (ValueError, RecursionError):
         return
     if mode == PAGE:
-        Reflector("things", Random(1)).listed(value, 0.0)
+        Reflector("things", Random(1)).handle_page(value, 0.0)
     node = read_node(value)
     if node is not None:
         choose_targets({node.name: node}, "me")

@@ -1,6 +1,6 @@
 """A revocation record from a neighbour or from the state file. Allowed: a record that survives storage, `WireError`."""
 
-from weave.features.revocation.record import Record, Secret
+from weave.features.revocation.record import RevocationRecord, Secret
 from weave.features.revocation.state import Keyring
 from weave.names import PeerName
 from weave.wire import WireError
@@ -10,12 +10,12 @@ KEYRING = Keyring((Secret("old", b"o" * 32),))
 
 def target(data: bytes) -> None:
     try:
-        record = Record.decode(data)
+        record = RevocationRecord.decode(data)
     except WireError:
         return
     adopted = KEYRING.adopt(record).record
     assert adopted is not None
-    assert Record.decode(adopted.encode()) == adopted
+    assert RevocationRecord.decode(adopted.encode()) == adopted
 
 
 SEEDS: list[bytes] = [

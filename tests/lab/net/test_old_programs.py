@@ -16,7 +16,7 @@ from weave.cni.netavark import PortMapping
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.balancing.ruleset import describe
 from weave.features.balancing.slots import assign
-from weave.features.docker.isolation_ruleset import Host, isolation_tables
+from weave.features.docker.isolation_ruleset import IsolationHost, isolation_tables
 from weave.features.egress.ruleset import Bridge, EgressState, egress_tables
 from weave.features.flows.ruleset import flow_table
 from weave.features.podman.ruleset import published_table
@@ -88,7 +88,7 @@ TABLES = [
     *isolation_tables(
         [V4, V6],
         {V4: ["vethwe1"], V6: ["vethwe1"]},
-        Host("weave", MAC, frozenset({ip_network("10.2.0.0/16")}), frozenset()),
+        IsolationHost("weave", MAC, frozenset({ip_network("10.2.0.0/16")}), frozenset()),
     ),
 ]
 POD = Pod("x", "web", {}, (FIRST, SIX))

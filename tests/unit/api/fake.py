@@ -15,7 +15,14 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
 from weave.api.check import CheckReport, PacketsReport, PathReport, conclude, finding
 from weave.api.clusters import JoinedEndpointReport, LocalCluster
-from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, ExtraAttachment, HostAddresses, Invitation
+from weave.api.control import (
+    AttachSpec,
+    ContainerAttachment,
+    DetachSpec,
+    HostAddresses,
+    Invitation,
+    SecondaryAttachment,
+)
 from weave.api.egress import EgressReport, EgressRule
 from weave.api.errors import Conflict, FeatureOff, NotFound
 from weave.api.flows import FlowQuery, FlowReport, FlowsReport
@@ -28,7 +35,7 @@ from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
 from weave.api.trace import State, TraceReport, step
 from weave.api.vip import DrainReport
-from weave.cni.extra import read_extra
+from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.invitations import Invitations
@@ -124,10 +131,10 @@ class FakeServices:
             "Name": spec.name,
             "Addresses": [address],
             "Ports": [str(port) for port in spec.ports],
-            "Of": spec.members,
+            "Of": spec.selector,
             "Check": str(spec.check),
             "Sticky": spec.is_sticky,
-            "Near": spec.is_near,
+            "Near": spec.prefers_local,
             "Backends": [],
             "Conflicts": [],
             "Outside": [],
@@ -194,18 +201,18 @@ class FakeExtras:
     """Implements `weave.api.control.SecondaryInterfaces`."""
 
     def __init__(self) -> None:
-        self.made: list[ExtraAttachment] = []
+        self.made: list[SecondaryAttachment] = []
 
-    async def attach(self, container: str, netns: Path, description: bytes) -> ExtraAttachment:
-        extra = read_extra(decode(description))
+    async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryAttachment:
+        extra = read_secondary_interface(decode(description))
         asked = extra.capabilities.get("ips", ["192.168.7.5/24"])
         assert isinstance(asked, list)
         self.made.append(
-            ExtraAttachment(container, extra.interface, extra.network, "02:00:00:00:00:09", tuple(map(str, asked)))
+            SecondaryAttachment(container, extra.interface, extra.network, "02:00:00:00:00:09", tuple(map(str, asked)))
         )
         return self.made[-1]
 
-    def attachments(self) -> Sequence[ExtraAttachment]:
+    def attachments(self) -> Sequence[SecondaryAttachment]:
         return self.made
 
 

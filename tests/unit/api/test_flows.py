@@ -3,31 +3,31 @@
 import pytest
 
 from tests.unit.api.fake import FLOWS
-from weave.api.flows import MAX_FLOWS, FlowQuery, FlowReport, merged, parse_duration
+from weave.api.flows import MAX_FLOWS, FlowQuery, FlowReport, merge_flows, parse_duration
 from weave.api.text.flows import render_flows
 from weave.errors import LocalError
 
 
 def test_the_table_has_a_line_for_each_flow_and_reports_missing_data() -> None:
-    assert render_flows(merged(FLOWS, {"h3": "is not reachable"}, 4)).splitlines() == [
+    assert render_flows(merge_flows(FLOWS, {"h3": "is not reachable"}, 4)).splitlines() == [
         "FROM          TO       PORT      CONNECTIONS   BYTES  LAST  VERDICT",
         "c2            shop/db  5432/tcp         1204  5.4 MB  2 s   allowed",
         "198.51.100.7  shop/db  53/udp              1       -  2 m   denied by shop/db-only-web (ingress)",
         "4 more are not shown; filter with --from, --to or --port",
         "h3: is not reachable",
     ]
-    assert render_flows(merged([], {}, 0)) == "no connections\n"
+    assert render_flows(merge_flows([], {}, 0)) == "no connections\n"
 
 
 def test_the_latest_flows_of_all_hosts_come_first() -> None:
-    report = merged([FLOWS[1], *[FLOWS[0]] * MAX_FLOWS], {}, 1)
+    report = merge_flows([FLOWS[1], *[FLOWS[0]] * MAX_FLOWS], {}, 1)
     assert report["Flows"] == [FLOWS[0]] * MAX_FLOWS
     assert report["LeftOut"] == 2
 
 
 def test_a_udp_flow_that_one_host_counts_and_another_denies_is_denied() -> None:
     counted: FlowReport = {**FLOWS[1], "Verdict": "allowed", "Policy": "", "Host": "h2", "SecondsAgo": 1.0}
-    assert merged([counted, FLOWS[1]], {}, 0)["Flows"] == [FLOWS[1]]
+    assert merge_flows([counted, FLOWS[1]], {}, 0)["Flows"] == [FLOWS[1]]
 
 
 @pytest.mark.parametrize(

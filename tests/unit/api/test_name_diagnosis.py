@@ -9,7 +9,7 @@ def diagnosis(word: str, **changes: object) -> tuple[bool, str]:
     assert seen["DNS"] is not None
     seen["DNS"].update(changes)  # type: ignore[typeddict-item]
     found = diagnose_name(seen, word)
-    return found.resolves, "\n".join(found.sentences)
+    return found.resolves, "\n".join(found.messages)
 
 
 @pytest.mark.parametrize("word", ["c1", "C1.weave.local", "c1.weave.local."])
@@ -57,7 +57,7 @@ def test_a_name_of_the_cluster(addresses: list[str], services: int, resolves: bo
     seen["DNS"].update(ClusterDomain="cluster.local.", Services=services)
     found = diagnose_name(seen, "web.shop.svc.cluster.local", addresses)
     assert found.resolves is resolves
-    assert text in found.sentences[0]
+    assert text in found.messages[0]
 
 
 def test_the_names_of_an_address() -> None:
@@ -73,7 +73,7 @@ def test_all_addresses_of_the_router_are_listed() -> None:
 def test_a_router_without_dns() -> None:
     seen = report()
     seen["DNS"] = None
-    assert diagnose_name(seen, "c1").sentences == ("This router runs without DNS (--no-dns).",)
+    assert diagnose_name(seen, "c1").messages == ("This router runs without DNS (--no-dns).",)
 
 
 def test_a_name_of_a_joined_cluster_resolves_although_the_report_omits_it() -> None:
@@ -83,5 +83,5 @@ def test_a_name_of_a_joined_cluster_resolves_although_the_report_omits_it() -> N
     ]
     for word in ("db.east", "db.east.weave.local"):
         found = diagnose_name(seen, word, ["10.48.0.1"])
-        assert found.sentences[0] == "db.east.weave.local. has the address 10.48.0.1."
+        assert found.messages[0] == "db.east.weave.local. has the address 10.48.0.1."
     assert not diagnose_name(seen, "db.east.weave.local").resolves

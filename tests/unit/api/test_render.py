@@ -7,7 +7,7 @@ import pytest
 from tests.unit.api.fake import ME, YOU, report
 from weave.api.report import Report
 from weave.api.text.ids import short_id
-from weave.api.text.status import PARTS, render_overview, render_part
+from weave.api.text.status import PARTS, render_overview, render_status_page
 
 OVERVIEW = """\
         Version: 3.0.0
@@ -86,7 +86,7 @@ def test_overview_leaves_out_what_is_off() -> None:
 
 @pytest.mark.parametrize("name", PARTS)
 def test_part(name: str) -> None:
-    assert render_part(report(), name) == GOLDEN[name]
+    assert render_status_page(report(), name) == GOLDEN[name]
 
 
 def turned(given: Report) -> Report:
@@ -106,7 +106,7 @@ def turned(given: Report) -> Report:
 
 @pytest.mark.parametrize("name", [name for name in PARTS if name != "endpoints"])
 def test_order_of_the_report_does_not_show(name: str) -> None:
-    assert render_part(turned(report()), name) == GOLDEN[name]
+    assert render_status_page(turned(report()), name) == GOLDEN[name]
 
 
 def test_peers_without_connections() -> None:
@@ -115,14 +115,14 @@ def test_peers_without_connections() -> None:
         {"Name": ME, "NickName": "h1", "UID": 1, "Version": 1, "Reachable": False, "Connections": []}
     ]
     one["Router"]["Connections"] = []
-    assert render_part(one, "peers") == f"{ME}(h1) - unreachable!\n"
+    assert render_status_page(one, "peers") == f"{ME}(h1) - unreachable!\n"
     assert "    Connections: 0\n          Peers: 1\n" in render_overview(one)
 
 
 def test_addresses_of_ipv6_widen_their_column() -> None:
     one = report()
     one["Router"]["Connections"][0]["Address"] = "[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:6783"
-    first, second = render_part(one, "connections").splitlines()
+    first, second = render_status_page(one, "connections").splitlines()
     assert first.index("established") == second.index("failed") == 49
 
 
@@ -131,7 +131,7 @@ def test_a_connection_shows_the_transport_of_container_traffic(is_encrypted: boo
     one = report()
     up = next(connection for connection in one["Router"]["Connections"] if connection["Name"] is not None)
     up["Attrs"] = {"mode": "vxlan", **({} if is_encrypted is None else {"encrypted": is_encrypted})}
-    first, _ = render_part(one, "connections").splitlines()
+    first, _ = render_status_page(one, "connections").splitlines()
     assert first.split()[3] == word
     assert first.index("vxlan") == 49
 
@@ -175,7 +175,7 @@ def test_ipam_shows_pending_requests_and_conflicts() -> None:
     one["IPAM"]["PendingAllocates"] = ["c2 10.32.0.0/12", "c1 10.32.0.0/12"]
     one["IPAM"]["PendingClaims"] = [{"Ident": "c3", "CIDR": "10.40.0.1/12"}]
     one["IPAM"]["Conflicts"] = [f"10.40.0.0 is ours and {YOU}'s"]
-    assert render_part(one, "ipam").splitlines()[2:] == [
+    assert render_status_page(one, "ipam").splitlines()[2:] == [
         "waiting for an address: c1 10.32.0.0/12",
         "waiting for an address: c2 10.32.0.0/12",
         "waiting to claim: c3 10.40.0.1/12",
@@ -202,17 +202,17 @@ def test_ipam_shows_what_an_uninitialised_ring_waits_for(status: str, has_vote: 
         Owners=[],
         Paxos={"Elector": True, "KnownNodes": 1, "Quorum": 2, "Expected": 3} if has_vote else None,
     )
-    assert render_part(one, "ipam").splitlines() == line
+    assert render_status_page(one, "ipam").splitlines() == line
     one["IPAM"]["Conflicts"] = ["h2 runs another ring"]
-    assert render_part(one, "ipam").splitlines()[-1] == "conflict: h2 runs another ring"
-    assert render_part(one, "ipam").count("another ring") == 1
+    assert render_status_page(one, "ipam").splitlines()[-1] == "conflict: h2 runs another ring"
+    assert render_status_page(one, "ipam").count("another ring") == 1
 
 
 def test_ipam_distinguishes_two_rings() -> None:
     one = report()
     assert one["IPAM"] is not None
     one["IPAM6"] = {**one["IPAM"], "Range": "fd00:32::/64"}
-    lines = render_part(one, "ipam").splitlines()
+    lines = render_status_page(one, "ipam").splitlines()
     assert (lines[0], lines[3]) == ("10.32.0.0/12:", "fd00:32::/64:")
 
 

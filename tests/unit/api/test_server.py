@@ -304,7 +304,7 @@ def test_a_loopback_port_answers_no_web_site_of_others() -> None:
 def test_port_for_prometheus_has_metrics_alone() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            port = await nursery.start(partial(serve_public, only="/metrics"), FakeControl(), "127.0.0.1", 0)
+            port = await nursery.start(partial(serve_public, only_path="/metrics"), FakeControl(), "127.0.0.1", 0)
             for path, code in (("/metrics", b" 200 "), ("/status", b" 404 "), ("/report", b" 404 "), ("/", b" 404 ")):
                 async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
                     await stream.send_all(request("GET", path))

@@ -109,7 +109,7 @@ def test_a_label_specifies_a_whole_service() -> None:
         (ServicePort(80, 8080), ServicePort(53, 53, "udp")),
         "label:weave.service=shop",
         HealthCheck("http", 8080, "/health"),
-        is_near=True,
+        prefers_local=True,
     )
 
 
@@ -150,7 +150,7 @@ def test_an_invalid_label_is_rejected(text: str) -> None:
 )
 def test_containers_belong_by_name_or_by_all_labels(members: str, belongs: bool) -> None:
     spec = ServiceSpec("shop", WEB, members, HealthCheck("tcp", 8080))
-    assert spec.has_member({"web", "web-1"}, {"app": "web", "tier": "front"}) is belongs
+    assert spec.has_backend({"web", "web-1"}, {"app": "web", "tier": "front"}) is belongs
 
 
 def test_the_table_shows_the_state_of_backends() -> None:

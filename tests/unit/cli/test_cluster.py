@@ -56,7 +56,7 @@ def test_join_keeps_the_range_and_still_accepts_the_previous_password(
     assert done.exit_code == 0, done.output
     assert hellos == [{"cluster": "east 10.32.0.0/12", "cluster_version": 0, "joining_peer": ME}]
     assert "the other cluster uses --dns-domain west.example." in done.stderr
-    settings = parse_settings([word.replace("/etc/weave", str(etc)) for word in files.router_words(tmp_path)], {})
+    settings = parse_settings([word.replace("/etc/weave", str(etc)) for word in files.router_arguments(tmp_path)], {})
     assert (str(settings.cluster), settings.cluster_peer, settings.peers, settings.no_flows) == (
         "east 10.32.0.0/12",
         ("203.0.113.7",),

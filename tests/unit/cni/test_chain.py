@@ -7,7 +7,7 @@ import pytest
 
 from weave.cni.chain import MAX_CONFIGURATION_BYTES, input_for, read_chain
 from weave.cni.errors import CniError
-from weave.cni.extra import read_extra
+from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import Fields, decode
 
 MACVLAN = {"type": "macvlan", "master": "eth0", "capabilities": {"ips": True}}
@@ -67,7 +67,7 @@ def test_an_invalid_configuration_is_refused_by_its_key(configuration: Mapping[s
 
 
 def test_an_extra_interface_survives_its_description() -> None:
-    extra = read_extra(
+    extra = read_secondary_interface(
         Fields(
             {
                 "interface": "net1",
@@ -79,10 +79,10 @@ def test_an_extra_interface_survives_its_description() -> None:
             }
         )
     )
-    again = read_extra(decode(json.dumps(extra.value).encode()))
+    again = read_secondary_interface(decode(json.dumps(extra.value).encode()))
     assert again == extra
     assert again.value == extra.value
-    assert not again.chain.is_checked
+    assert not again.chain.allows_check
 
 
 @pytest.mark.parametrize(
@@ -97,4 +97,4 @@ def test_an_extra_interface_survives_its_description() -> None:
 )
 def test_an_impossible_interface_is_refused(changes: Mapping[str, object], word: str) -> None:
     with pytest.raises(CniError, match=word):
-        read_extra(Fields({"interface": "net1", "configuration": {"name": "lan", **MACVLAN}, **changes}))
+        read_secondary_interface(Fields({"interface": "net1", "configuration": {"name": "lan", **MACVLAN}, **changes}))

@@ -15,7 +15,7 @@ from weave.cni.errors import CniError
 from weave.cni.plan import CniSettings
 from weave.cni.reading import Fields
 from weave.cni.request import decode_request
-from weave.cni.result import Dns, Interface, Result
+from weave.cni.result import CniResult, DnsSettings, ResultInterface
 from weave.controllers.cni.spool import DIRECTORY, file_name
 from weave.features.podman.networks import networks_in_use
 from weave.features.podman.ruleset import published_table
@@ -63,7 +63,7 @@ def test_aliases_of_a_compose_network_are_scoped() -> None:
 
 def test_an_isolated_network_searches_its_own_domain() -> None:
     back = created(subnets=[{"subnet": "10.44.0.0/24"}], options={"names": "network"})
-    result = Result((Interface("eth0"),), dns=Dns(search=("weave.local",)))
+    result = CniResult((ResultInterface("eth0"),), dns=DnsSettings(search=("weave.local",)))
     assert netavark.status_block(result, back)["dns_search_domains"] == ["mesh.weave.local", "weave.local"]
     assert netavark.names_of(Fields(SETUP), back) == ["web_1", "web"]
 

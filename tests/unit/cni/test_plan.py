@@ -10,7 +10,7 @@ from weave.api.address_request import AnyInSubnet, SpecificAddress
 from weave.cni import plan
 from weave.cni.errors import CniError
 from weave.cni.plan import CniSettings
-from weave.cni.result import Result, ResultRoute
+from weave.cni.result import CniResult, ResultRoute
 
 RANGE, RANGE6 = ip_network("10.32.0.0/12"), ip_network("fd00:1::/64")
 HOST = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
@@ -87,11 +87,11 @@ def test_a_route_to_the_container_s_own_subnet_is_the_kernel_s() -> None:
         ResultRoute(RANGE, GATEWAYS[4]),
         ResultRoute(RANGE, GATEWAYS[4], {"priority": 9}),
     )
-    assert plan.beyond_the_link([far, near, slow], [AnyInSubnet(RANGE)]) == (far, slow)
+    assert plan.off_link_routes([far, near, slow], [AnyInSubnet(RANGE)]) == (far, slow)
 
 
 def test_a_default_route_of_a_previous_plugin_stays_the_only_one() -> None:
-    before = Result(routes=(ResultRoute(DEFAULT, ip_address("192.0.2.1")),))
+    before = CniResult(routes=(ResultRoute(DEFAULT, ip_address("192.0.2.1")),))
     assert [str(route.destination) for route in plan.routes_of(call().conf, GATEWAYS, before)] == ["::/0"]
 
 

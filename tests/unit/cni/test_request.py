@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.cni_requests import encode_request
 from weave.cni.errors import CniError
 from weave.cni.netconf import read_version
-from weave.cni.request import CniCall, Request, Verb, decode_request, read_call
+from weave.cni.request import CniCall, RawCniRequest, Verb, decode_request, read_call
 from weave.errors import LocalError
 
 MAX_INPUT = 1024 * 1024
@@ -28,7 +28,7 @@ CONF = {"cniVersion": "1.1.0", "name": "pods", "type": "weave-net"}
 def call(conf: Any = None, **changes: str | None) -> CniCall:
     environment = {name: value for name, value in {**ENVIRONMENT, **changes}.items() if value is not None}
     stdin = conf if isinstance(conf, bytes) else json.dumps({**CONF, **(conf or {})}).encode()
-    return read_call(Request(environment, stdin))
+    return read_call(RawCniRequest(environment, stdin))
 
 
 def refused(conf: Any = None, **changes: str | None) -> CniError:
@@ -52,7 +52,7 @@ VALUES = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"
 @pytest.mark.slow
 @given(st.dictionaries(NAMES, VALUES, max_size=8), st.binary(max_size=64))
 def test_a_request_survives_a_round_trip(environment: dict[str, str], stdin: bytes) -> None:
-    request = Request(environment, stdin)
+    request = RawCniRequest(environment, stdin)
     assert decode_request(encode_request(request)) == request
 
 
@@ -165,7 +165,7 @@ def test_a_deletion_calls_no_plugin_by_an_invalid_name(ipam: Any) -> None:
 def test_collecting_takes_thousands_of_attachments() -> None:
     attachments = [{"containerID": f"{number:064x}", "ifname": "eth0"} for number in range(9_000)]
     assert len(json.dumps(attachments)) < MAX_INPUT
-    valid = call({"cni.dev/valid-attachments": attachments}, CNI_COMMAND="GC").conf.valid
+    valid = call({"cni.dev/valid-attachments": attachments}, CNI_COMMAND="GC").conf.valid_attachments
     assert valid is not None
     assert len(valid) == 9_000
 
@@ -180,7 +180,7 @@ def test_reads_the_requested_version_of_any_configuration(conf: bytes, version: 
 
 def test_keys_of_ipam_without_effect_are_named() -> None:
     ipam = {"type": "weave-ipam", "subnet": "10.33.0.0/16", "rangeStart": "10.33.0.9", "ranges": []}
-    assert call({"ipam": ipam}).conf.ipam.unused == ("ipam.rangeStart", "ipam.ranges")
+    assert call({"ipam": ipam}).conf.ipam.unused_keys == ("ipam.rangeStart", "ipam.ranges")
 
 
 def test_the_keys_of_another_ipam_plugin_are_not_validated() -> None:
@@ -199,6 +199,6 @@ def test_null_is_absent() -> None:
 @given(st.binary(max_size=80), st.sampled_from(list(Verb)))
 def test_a_reader_raises_one_type(stdin: bytes, verb: Verb) -> None:
     try:
-        read_call(Request({**ENVIRONMENT, "CNI_COMMAND": verb.value}, stdin))
+        read_call(RawCniRequest({**ENVIRONMENT, "CNI_COMMAND": verb.value}, stdin))
     except CniError:
         return

@@ -9,11 +9,22 @@ from hypothesis import strategies as st
 
 from weave.cni.errors import CniError
 from weave.cni.reading import Fields
-from weave.cni.result import Dns, Interface, Result, ResultAddress, ResultRoute, read_result, result_value
+from weave.cni.result import (
+    CniResult,
+    DnsSettings,
+    ResultAddress,
+    ResultInterface,
+    ResultRoute,
+    read_result,
+    result_value,
+)
 from weave.cni.versions import VERSIONS
 
-FULL = Result(
-    (Interface("weave", "02:00:00:00:00:01", 1450), Interface("eth0", "02:00:00:00:00:02", 1450, "/run/netns/a")),
+FULL = CniResult(
+    (
+        ResultInterface("weave", "02:00:00:00:00:01", 1450),
+        ResultInterface("eth0", "02:00:00:00:00:02", 1450, "/run/netns/a"),
+    ),
     (
         ResultAddress(ip_interface("10.32.0.5/12"), ip_address("10.32.0.1"), 1),
         ResultAddress(ip_interface("fd00::5/64"), ip_address("fd00::1"), 1),
@@ -22,11 +33,11 @@ FULL = Result(
         ResultRoute(ip_network("0.0.0.0/0"), ip_address("10.32.0.1")),
         ResultRoute(ip_network("::/0"), None, {"mtu": 1300}),
     ),
-    Dns(("10.32.0.1",), "weave.local", ("weave.local",), ("ndots:1",)),
+    DnsSettings(("10.32.0.1",), "weave.local", ("weave.local",), ("ndots:1",)),
 )
 
 
-def again(result: Result, version: str) -> Result:
+def again(result: CniResult, version: str) -> CniResult:
     return read_result(Fields(json.loads(json.dumps(result_value(result, version)))))
 
 
@@ -59,13 +70,15 @@ def test_shapes_of_the_versions() -> None:
 
 
 def test_an_old_version_reports_the_first_address_of_each_family() -> None:
-    two = Result(addresses=(ResultAddress(ip_interface("10.32.0.5/12")), ResultAddress(ip_interface("10.32.0.6/12"))))
+    two = CniResult(
+        addresses=(ResultAddress(ip_interface("10.32.0.5/12")), ResultAddress(ip_interface("10.32.0.6/12")))
+    )
     assert [str(item.interface) for item in again(two, "0.2.0").addresses] == ["10.32.0.5/12"]
 
 
 def test_chained_results_keep_distinct_interface_indices() -> None:
-    later = Result((Interface("net1", sandbox="/x"),), (ResultAddress(ip_interface("192.0.2.1/24"), None, 0),))
-    both = FULL.followed_by(later)
+    later = CniResult((ResultInterface("net1", sandbox="/x"),), (ResultAddress(ip_interface("192.0.2.1/24"), None, 0),))
+    both = FULL.merged_with(later)
     assert [item.index for item in both.addresses] == [1, 1, 2]
     assert both.dns == FULL.dns
 

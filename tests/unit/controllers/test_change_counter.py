@@ -7,14 +7,14 @@ from weave.controllers.change_counter import ChangeCounter
 
 
 async def _watch(generations: ChangeCounter, after: int | None, seen: list[int]) -> None:
-    seen.append(await generations.beyond(after))
+    seen.append(await generations.wait_for_change(after))
 
 
 def test_a_watch_returns_immediately_for_a_stale_generation_and_otherwise_on_change() -> None:
     async def scenario() -> list[int]:
         generations, seen = ChangeCounter(5), list[int]()
-        seen.append(await generations.beyond(None))
-        seen.append(await generations.beyond(4))
+        seen.append(await generations.wait_for_change(None))
+        seen.append(await generations.wait_for_change(4))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_watch, generations, 5, seen)
             await trio.testing.wait_all_tasks_blocked()

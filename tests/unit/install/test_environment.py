@@ -3,7 +3,7 @@
 import pytest
 
 from weave.errors import LocalError
-from weave.install.environment import OPTIONS, PEERS, is_unedited, with_network, with_peers, words_of
+from weave.install.environment import OPTIONS, PEERS, arguments_of, is_unedited, with_network, with_peers
 from weave.mesh.invitations import JoinSettings
 
 
@@ -48,8 +48,8 @@ def test_only_manual_changes_count_as_edits() -> None:
     template = "# read\nWEAVE_OPTIONS=--password-file=/etc/weave/password\nWEAVE_PEERS=\n"
     network = JoinSettings("x", (), {"--vxlan-port": "7"})
     joined = with_network(with_peers(template, ["h1"]), network)
-    assert words_of(joined, PEERS) == ["h1"]
-    assert words_of(joined, OPTIONS)[-1] == "--vxlan-port=7"
+    assert arguments_of(joined, PEERS) == ["h1"]
+    assert arguments_of(joined, OPTIONS)[-1] == "--vxlan-port=7"
     assert is_unedited(joined, template)
     assert not is_unedited(joined.replace("--vxlan", "--mtu=1400 --vxlan"), template)
     assert not is_unedited(joined + "COLOUR=red\n", template)

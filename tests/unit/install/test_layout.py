@@ -95,7 +95,7 @@ def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(packa
     list(files.install(package, root, ["h1", *NETWORK.peers], NETWORK))
     assert (root / "etc/weave/password").read_text().splitlines()[0] == "remote"
     assert (root / "etc/weave/password").stat().st_mode & 0o777 == 0o600
-    assert files.router_words(root) == [
+    assert files.router_arguments(root) == [
         "--password-file=/etc/weave/password",
         "--mtu=1400",
         "--ipalloc-range=10.0.0.0/16",
@@ -106,7 +106,7 @@ def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(packa
 
 def test_a_host_that_joins_an_open_network_uses_no_password(package: Package, root: Path) -> None:
     list(files.install(package, root, ["h1"], JoinSettings("", (), {})))
-    assert files.router_words(root) == ["h1"]
+    assert files.router_arguments(root) == ["h1"]
     assert not files.lacks_password(root)
 
 

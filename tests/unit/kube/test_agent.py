@@ -17,7 +17,7 @@ from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.node.agent import Agent
 from weave.kube.node.join import SavedMembership
-from weave.kube.node.membership import admit, encode, found, seal
+from weave.kube.node.membership import admit, create_record, encode, fix_seed
 from weave.kube.node.options import parse_options
 from weave.kube.node.state_file import save_membership
 
@@ -37,10 +37,10 @@ class Scene:
         self.cluster, self.control = FakeCluster(), FakeControl()
         self.cluster.add_node("n1", "192.0.2.1")
         self.cluster.add_node("n2", "192.0.2.2")
-        record = found("b", RANGE)
+        record = create_record("b", RANGE)
         for peer, node in ((ME, "n1"), (YOU, "n2")):
             record = admit(record, peer, node)
-        self.record = seal(record, {"n1", "n2"})
+        self.record = fix_seed(record, {"n1", "n2"})
         self.cluster.config_map = {
             "metadata": {"name": "weave-net", "resourceVersion": "1"},
             "data": {"cluster": encode(self.record)},

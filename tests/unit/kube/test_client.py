@@ -13,7 +13,7 @@ from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, open_client
 from weave.kube.config import ApiConfig
 from weave.kube.failure import ApiFailure
-from weave.kube.reflector import List, WatchRequest
+from weave.kube.reflector import ListRequest, WatchRequest
 from weave.kube.resource import CONFIG_MAPS, NODES, PODS
 
 ANY_WATCH = WatchRequest("5", 200, 220.0)
@@ -37,7 +37,7 @@ async def test_objects_are_read_and_written_where_they_are():
         assert await client.get(path) == {"seen": "/api/v1/namespaces/kube-system/configmaps/weave-net"}
         await client.create(CONFIG_MAPS.path("kube-system"), {"a": 1})
         await client.replace(path, {"a": 2})
-        await client.patch(NODES.path(name="n1", sub="status"), {"a": 3}, STRATEGIC_PATCH)
+        await client.patch(NODES.path(name="n1", subresource="status"), {"a": 3}, STRATEGIC_PATCH)
         assert [(each.method, each.json) for each in server.requests[1:]] == [
             ("POST", {"a": 1}),
             ("PUT", {"a": 2}),
@@ -59,9 +59,9 @@ async def test_list_and_watch_requests_match_the_state_machine():
             "timeoutSeconds": "200",
         }
     async with asking(lambda request: Reply(value={"items": []})) as (server, client):
-        await client.page(PODS, List(500, "more"), {})
-        await client.page(PODS, List(0, ""), {})
-        await client.page(PODS, List(500, "", "0"), {})
+        await client.page(PODS, ListRequest(500, "more"), {})
+        await client.page(PODS, ListRequest(0, ""), {})
+        await client.page(PODS, ListRequest(500, "", "0"), {})
         assert [each.query for each in server.requests] == [
             {"limit": "500", "continue": "more"},
             {},

@@ -11,7 +11,7 @@ import trio
 from weave.kube import limits
 from weave.kube.failure import ApiFailure
 from weave.kube.informer import Informer, Update, unparsed
-from weave.kube.reflector import ObjectDeleted, State, Synced, Upsert
+from weave.kube.reflector import InitialListDone, ObjectDeleted, Upsert, WatchHealth
 from weave.kube.resource import PODS
 from weave.kube.watch import list_and_watch, retry_until_done
 from weave.system.reconciler import Reconciler
@@ -39,7 +39,9 @@ async def test_subscribers_see_whole_batches_and_only_real_changes():
     informer, calls = Informer(node_of), []
     informer.subscribe(lambda updates: calls.append((list(updates), informer.snapshot())))
     await informer.apply([Upsert("a", pod("a")), Upsert("b", pod("b"))])
-    await informer.apply([Upsert("a", pod("a", 2)), ObjectDeleted("unknown"), State(is_healthy=False, message="down")])
+    await informer.apply(
+        [Upsert("a", pod("a", 2)), ObjectDeleted("unknown"), WatchHealth(is_healthy=False, message="down")]
+    )
     assert calls == [([Update("a", None, "n1"), Update("b", None, "n1")], {"a": "n1", "b": "n1"})]
     assert informer.snapshot() is calls[0][1]
 
@@ -48,8 +50,8 @@ async def test_empty_initial_list_notifies_once():
     informer, calls = Informer(unparsed), []
     informer.subscribe(calls.append)
     assert not informer.is_synced
-    await informer.apply([Synced()])
-    await informer.apply([Synced()])
+    await informer.apply([InitialListDone()])
+    await informer.apply([InitialListDone()])
     assert (informer.is_synced, calls) == (True, [[]])
 
 

@@ -6,110 +6,123 @@ from random import Random
 import pytest
 
 from weave.kube import limits
-from weave.kube.node.join import Refuse, Retry, SavedMembership, Situation, Start, StartOver, Write, decide
-from weave.kube.node.membership import admit, claim, found, seal
+from weave.kube.node.join import (
+    JoinInputs,
+    RefuseJoin,
+    ResetState,
+    RetryJoin,
+    SavedMembership,
+    StartRouter,
+    WriteRecord,
+    decide,
+)
+from weave.kube.node.membership import admit, claim, create_record, fix_seed
 
 RANGE = "10.32.0.0/12"
 FRESH = SavedMembership("", (), RANGE, "")
 
 
-def record_of(*peers, sealed=True, birth="b"):
-    record = found(birth, RANGE)
+def record_of(*peers, sealed=True, record_id="b"):
+    record = create_record(record_id, RANGE)
     for peer in peers:
         record = admit(record, peer, f"n{peer}")
-    return seal(record, {f"n{peer}" for peer in peers}) if sealed else record
+    return fix_seed(record, {f"n{peer}" for peer in peers}) if sealed else record
 
 
 def situation(**changes):
-    base = Situation(
-        "p", "np", RANGE, FRESH, None, {"np"}, frozenset(), is_registered=False, waited_s=0.0, fresh_birth="new"
+    base = JoinInputs(
+        "p", "np", RANGE, FRESH, None, {"np"}, frozenset(), is_registered=False, waited_s=0.0, new_record_id="new"
     )
     return replace(base, **changes)
 
 
 def saved_member(record):
-    return SavedMembership("p", record.seed, RANGE, record.birth)
+    return SavedMembership("p", record.seed, RANGE, record.record_id)
 
 
 def test_first_node_creates_and_seals_the_record_then_starts():
     first = decide(situation())
-    assert isinstance(first, Write)
+    assert isinstance(first, WriteRecord)
     assert first.registers
     second = decide(situation(record=first.record, is_registered=True))
-    assert second == Write(seal(first.record, {"np"}), registers=False)
-    assert decide(situation(record=second.record, is_registered=True)) == Start(("p",))
+    assert second == WriteRecord(fix_seed(first.record, {"np"}), registers=False)
+    assert decide(situation(record=second.record, is_registered=True)) == StartRouter(("p",))
 
 
 def test_nodes_wait_for_each_other_but_not_for_long():
     record = record_of("p", sealed=False)
     here = situation(record=record, nodes={"np", "nq"}, is_registered=True)
-    assert isinstance(decide(here), Retry)
-    assert decide(replace(here, waited_s=limits.BOOTSTRAP_WAIT_S)) == Write(seal(record, {"np"}), registers=False)
+    assert isinstance(decide(here), RetryJoin)
+    assert decide(replace(here, waited_s=limits.BOOTSTRAP_WAIT_S)) == WriteRecord(
+        fix_seed(record, {"np"}), registers=False
+    )
 
 
 def test_range_that_overlaps_services_is_refused_only_for_a_new_cluster():
     fault = {"range_error": "no"}
-    assert decide(situation(**fault)) == Refuse("no")
-    assert decide(situation(record=record_of("q", sealed=False), **fault)) == Refuse("no")
+    assert decide(situation(**fault)) == RefuseJoin("no")
+    assert decide(situation(record=record_of("q", sealed=False), **fault)) == RefuseJoin("no")
     record = record_of("p", "q")
-    assert decide(situation(record=record, is_registered=True, **fault)) == Start(record.seed)
-    assert isinstance(decide(situation(saved=saved_member(record), **fault)), Write), "the record was lost"
+    assert decide(situation(record=record, is_registered=True, **fault)) == StartRouter(record.seed)
+    assert isinstance(decide(situation(saved=saved_member(record), **fault)), WriteRecord), "the record was lost"
 
 
 def test_later_node_joins_the_division_of_the_first():
     record = record_of("q")
     joined = decide(situation(record=record))
-    assert joined == Write(admit(record, "p", "np"), registers=True)
-    assert decide(situation(record=joined.record, is_registered=True)) == Start(("q",))
+    assert joined == WriteRecord(admit(record, "p", "np"), registers=True)
+    assert decide(situation(record=joined.record, is_registered=True)) == StartRouter(("q",))
 
 
 def test_restart_is_entered_before_the_router_starts():
     record = record_of("p", "q")
-    assert isinstance(decide(situation(record=record, saved=saved_member(record))), Write)
+    assert isinstance(decide(situation(record=record, saved=saved_member(record))), WriteRecord)
 
 
 def test_node_that_was_removed_steps_back():
     record = record_of("p", "q")
     for gone in (claim(record, "p", "q"), replace(record, members={})):
-        assert isinstance(decide(situation(record=gone, saved=saved_member(record))), StartOver)
+        assert isinstance(decide(situation(record=gone, saved=saved_member(record))), ResetState)
 
 
 def test_node_that_was_removed_while_it_started_steps_back():
     record = record_of("p", "q")
     gone = claim(record, "p", "q")
-    assert isinstance(decide(situation(record=gone, is_registered=True)), StartOver)
+    assert isinstance(decide(situation(record=gone, is_registered=True)), ResetState)
 
 
 def test_first_divider_that_never_started_and_was_removed_steps_back():
     record = replace(record_of("p", "q"), members={})
-    assert isinstance(decide(situation(record=record)), StartOver)
+    assert isinstance(decide(situation(record=record)), ResetState)
 
 
 def test_node_of_another_ring_steps_back():
     record = record_of("q")
-    assert isinstance(decide(situation(record=record, saved=SavedMembership("p", ("p",), RANGE, "other"))), StartOver)
+    assert isinstance(decide(situation(record=record, saved=SavedMembership("p", ("p",), RANGE, "other"))), ResetState)
 
 
 def test_lost_record_is_restored_from_the_note():
     old = record_of("p", "q")
     restored = decide(situation(saved=saved_member(old), ring_members={"nq"}))
     assert restored.record.seed == old.seed
-    assert decide(situation(record=restored.record, saved=saved_member(old), is_registered=True)) == Start(old.seed)
+    assert decide(situation(record=restored.record, saved=saved_member(old), is_registered=True)) == StartRouter(
+        old.seed
+    )
 
 
 def test_member_joins_a_record_that_another_restored():
     old = record_of("p", "q")
-    restored = replace(old, birth="restored", members={"q": old.members["q"]})
-    expected = Write(admit(restored, "p", "np"), registers=True)
+    restored = replace(old, record_id="restored", members={"q": old.members["q"]})
+    expected = WriteRecord(admit(restored, "p", "np"), registers=True)
     assert decide(situation(record=restored, saved=saved_member(old))) == expected
 
 
 def test_new_node_creates_no_second_ring_while_others_run():
-    assert isinstance(decide(situation(ring_members={"nq"})), Retry)
+    assert isinstance(decide(situation(ring_members={"nq"})), RetryJoin)
 
 
 def test_another_range_is_for_a_person_to_decide():
-    assert isinstance(decide(situation(record=record_of("q"), range="10.40.0.0/16")), Refuse)
+    assert isinstance(decide(situation(record=record_of("q"), range="10.40.0.0/16")), RefuseJoin)
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -132,7 +145,7 @@ def test_one_ring_however_nodes_start_and_crash(seed):
         else:
             record, version = mine["read"]
             verdict = decide(
-                Situation(
+                JoinInputs(
                     name,
                     f"n{name}",
                     RANGE,
@@ -145,10 +158,10 @@ def test_one_ring_however_nodes_start_and_crash(seed):
                     f"b{name}",
                 )
             )
-            if isinstance(verdict, Write) and version == shared["version"]:
+            if isinstance(verdict, WriteRecord) and version == shared["version"]:
                 shared.update(record=verdict.record, version=version + 1)
                 mine["registered"] |= verdict.registers
-            elif isinstance(verdict, Start):
+            elif isinstance(verdict, StartRouter):
                 mine["seed"] = verdict.seed
             mine["read"] = None
     assert len({mine["seed"] for mine in state.values() if mine["seed"]}) <= 1
@@ -161,7 +174,7 @@ def test_nodes_that_start_together_all_come_to_run(peers):
     while len(seeds) < peers and clock < 100:
         for name in names:
             verdict = decide(
-                Situation(
+                JoinInputs(
                     name,
                     f"n{name}",
                     RANGE,
@@ -175,10 +188,10 @@ def test_nodes_that_start_together_all_come_to_run(peers):
                 )
             )
             match verdict:
-                case Write(written, registers):
+                case WriteRecord(written, registers):
                     record = written
                     registered |= {name} if registers else set()
-                case Start(seed):
+                case StartRouter(seed):
                     seeds[name] = seed
         clock += 1.0
     assert set(seeds.values()) == {tuple(names)}

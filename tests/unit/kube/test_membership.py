@@ -2,20 +2,30 @@ import pytest
 
 from weave.errors import RemoteError
 from weave.kube import limits
-from weave.kube.node.membership import Leaving, Member, admit, claim, decode, encode, finish, found, seal
+from weave.kube.node.membership import (
+    LeavingMember,
+    Member,
+    admit,
+    claim,
+    create_record,
+    decode,
+    encode,
+    fix_seed,
+    remove_leaving,
+)
 
 ALL = {"n1", "n2", "n3"}
 
 
 def three():
-    record = found("b", "10.32.0.0/12")
+    record = create_record("b", "10.32.0.0/12")
     for number in (1, 2, 3):
         record = admit(record, f"p{number}", f"n{number}")
     return record
 
 
 def test_record_survives_being_written():
-    record = claim(seal(three(), ALL), "p3", "p1")
+    record = claim(fix_seed(three(), ALL), "p3", "p1")
     assert decode(encode(record)) == record
 
 
@@ -27,27 +37,27 @@ def test_every_start_changes_the_record():
 def test_peer_that_ran_on_the_node_before_is_leaving():
     record = admit(three(), "new", "n2")
     assert "p2" not in record.members
-    assert record.leaving == {"p2": Leaving("n2", "", 0)}
+    assert record.leaving == {"p2": LeavingMember("n2", "", 0)}
     assert record.members["new"] == Member("n2", 1)
 
 
 def test_division_is_among_members_whose_nodes_are_there():
-    assert seal(three(), {"n1", "n3", "n4"}).seed == ("p1", "p3")
+    assert fix_seed(three(), {"n1", "n3", "n4"}).seed == ("p1", "p3")
 
 
 def test_division_is_bounded():
-    record = found("b", "10.32.0.0/12")
+    record = create_record("b", "10.32.0.0/12")
     nodes = {f"n{number:03}" for number in range(limits.MAX_SEED + 9)}
     for node in nodes:
         record = admit(record, f"p{node}", node)
-    assert len(seal(record, nodes).seed) == limits.MAX_SEED
+    assert len(fix_seed(record, nodes).seed) == limits.MAX_SEED
 
 
 def test_claimed_peer_is_no_member_and_finished_one_is_forgotten():
     record = claim(three(), "p3", "p1")
     assert "p3" not in record.members
-    assert claim(record, "p3", "p2").leaving["p3"] == Leaving("n3", "p2", 2)
-    assert finish(record, "p3").leaving == {}
+    assert claim(record, "p3", "p2").leaving["p3"] == LeavingMember("n3", "p2", 2)
+    assert remove_leaving(record, "p3").leaving == {}
 
 
 SOUND = encode(three())

@@ -93,7 +93,10 @@ def test_router_accepts_a_second_password_where_there_is_one(tmp_path):
     options = parse_options(["router", "--accept-file", str(tmp_path / "accept")], NODE)
     seed = ["7a:00:00:00:00:01"]
     environ = {"WEAVE_PASSWORD": "old"}
-    assert parse_settings(options.router_arguments(seed, accepts_another=True), environ).passwords == ("old", "new")
+    assert parse_settings(options.router_arguments(seed, accepts_second_password=True), environ).passwords == (
+        "old",
+        "new",
+    )
     assert parse_settings(options.router_arguments(seed), environ).passwords == ("old",)
 
 

@@ -5,17 +5,17 @@ from random import Random
 import pytest
 
 from weave.kube import limits
-from weave.kube.node.membership import admit, claim, finish, found, seal
+from weave.kube.node.membership import admit, claim, create_record, fix_seed, remove_leaving
 from weave.kube.node.reclaim import Idle, Reclaimer, Rejoin, Removed, TakeOver, WriteClaim
 
 NO_PEERS = frozenset()
 
 
 def cluster(*peers):
-    record = found("b", "10.32.0.0/12")
+    record = create_record("b", "10.32.0.0/12")
     for peer in peers:
         record = admit(record, peer, f"n{peer}")
-    return seal(record, {f"n{peer}" for peer in peers})
+    return fix_seed(record, {f"n{peer}" for peer in peers})
 
 
 def test_deleted_node_is_claimed_taken_over_and_removed():
@@ -25,7 +25,7 @@ def test_deleted_node_is_claimed_taken_over_and_removed():
     record = claim(record, "b", "a")
     agent.claimed("b", 1.0)
     assert agent.step(record, {"na"}, NO_PEERS, 2.0) == TakeOver("b")
-    assert isinstance(agent.step(finish(record, "b"), {"na"}, NO_PEERS, 3.0), Idle)
+    assert isinstance(agent.step(remove_leaving(record, "b"), {"na"}, NO_PEERS, 3.0), Idle)
 
 
 def test_deleted_node_keeps_its_addresses_while_it_is_reachable():
@@ -51,7 +51,7 @@ def test_claim_of_a_removed_agent_is_taken_over_immediately():
     record = claim(claim(cluster("a", "b", "c"), "c", "b"), "b", "a")
     agent = Reclaimer("a", "b")
     agent.claimed("b", 0.0)
-    assert agent.step(finish(record, "b"), {"na"}, NO_PEERS, 1.0) == WriteClaim("c", "")
+    assert agent.step(remove_leaving(record, "b"), {"na"}, NO_PEERS, 1.0) == WriteClaim("c", "")
 
 
 def test_restarted_agent_renews_its_claim_before_acting():
@@ -81,7 +81,7 @@ def test_agent_never_reclaims_itself_and_detects_its_removal():
 
 
 def test_agent_rejoins_a_restored_record():
-    recreated = admit(found("other", "10.32.0.0/12", ("a", "b")), "b", "nb")
+    recreated = admit(create_record("other", "10.32.0.0/12", ("a", "b")), "b", "nb")
     assert Reclaimer("a", "b").step(recreated, {"na", "nb"}, NO_PEERS, 0.0) == Rejoin()
 
 
@@ -123,7 +123,7 @@ class Simulation:
         agent, plan = self.agents[me], self.plans.pop(me, None)
         if plan is not None:  # finish what was begun: the router has taken over, the record does not know yet
             self.acting.pop(me, None)
-            self.write(finish(self.record, plan), self.version)
+            self.write(remove_leaving(self.record, plan), self.version)
             return
         record, version, asked = self.record, self.version, self.now
         step = agent.step(record, self.nodes, self.alive, asked)

@@ -11,14 +11,14 @@ from weave.kube import limits
 from weave.kube.failure import ApiFailure
 from weave.kube.reflector import (
     CACHED,
-    Compare,
-    List,
+    InitialListDone,
+    ListRequest,
     ObjectDeleted,
     Reflector,
-    State,
-    Synced,
     Upsert,
+    VersionCheck,
     Wait,
+    WatchHealth,
     WatchRequest,
 )
 
@@ -36,11 +36,11 @@ def event(kind, value):
 
 
 def deltas(changes):
-    return [each for each in changes if not isinstance(each, State)]
+    return [each for each in changes if not isinstance(each, WatchHealth)]
 
 
 def states(changes):
-    return [each.is_healthy for each in changes if isinstance(each, State)]
+    return [each.is_healthy for each in changes if isinstance(each, WatchHealth)]
 
 
 def failure(status, retry_after=0.0):
@@ -53,17 +53,20 @@ def machine(**options):
 
 def following(*items, **options):
     made = machine(**options)
-    made.listed(page(*items), 0.0)
+    made.handle_page(page(*items), 0.0)
     made.opened(0.0)
     return made
 
 
 def test_list_is_asked_for_in_pages_and_then_watched_from_its_version():
     made = machine()
-    assert made.action == List(limits.PAGE_OBJECTS, "", CACHED)
-    assert deltas(made.listed(page(thing("a", 1), more="next"), 0.0)) == [Upsert("x/a", thing("a", 1))]
-    assert made.action == List(limits.PAGE_OBJECTS, "next")
-    assert deltas(made.listed(page(thing("b", 2), version="7"), 0.0)) == [Upsert("x/b", thing("b", 2)), Synced()]
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "", CACHED)
+    assert deltas(made.handle_page(page(thing("a", 1), more="next"), 0.0)) == [Upsert("x/a", thing("a", 1))]
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "next")
+    assert deltas(made.handle_page(page(thing("b", 2), version="7"), 0.0)) == [
+        Upsert("x/b", thing("b", 2)),
+        InitialListDone(),
+    ]
     assert isinstance(made.action, WatchRequest)
     assert made.action.version == "7"
 
@@ -77,28 +80,28 @@ def test_watch_outlives_what_it_asked_for_by_a_grace():
 
 def test_events_change_what_is_there_and_move_the_version():
     made = following(thing("a", 1))
-    assert made.line(event("ADDED", thing("b", 10)), 1.0) == [Upsert("x/b", thing("b", 10))]
-    assert made.line(event("MODIFIED", thing("a", 11)), 1.0) == [Upsert("x/a", thing("a", 11))]
-    assert made.line(event("DELETED", thing("a", 12)), 1.0) == [ObjectDeleted("x/a")]
-    assert made.line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0) == []
+    assert made.handle_line(event("ADDED", thing("b", 10)), 1.0) == [Upsert("x/b", thing("b", 10))]
+    assert made.handle_line(event("MODIFIED", thing("a", 11)), 1.0) == [Upsert("x/a", thing("a", 11))]
+    assert made.handle_line(event("DELETED", thing("a", 12)), 1.0) == [ObjectDeleted("x/a")]
+    assert made.handle_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0) == []
     made.closed(400.0)
     assert made.action.version == "20"
 
 
 def test_duplicates_are_delivered_once():
     made = following(thing("a", 1))
-    assert made.line(event("ADDED", thing("a", 1)), 1.0) == []
-    made.line(event("DELETED", thing("a", 2)), 1.0)
-    assert made.line(event("DELETED", thing("a", 2)), 1.0) == []
+    assert made.handle_line(event("ADDED", thing("a", 1)), 1.0) == []
+    made.handle_line(event("DELETED", thing("a", 2)), 1.0)
+    assert made.handle_line(event("DELETED", thing("a", 2)), 1.0) == []
 
 
 @pytest.mark.parametrize("line", [b"{", b"[" * 5000, b"\xff\xfe", b'{"type":"ADDED","object":{"metadata":{"na'])
 def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(line):
     made = following(thing("a", 1))
-    assert made.line(line, 1.0) == []
+    assert made.handle_line(line, 1.0) == []
     assert made.skipped == 1
     made.waited()
-    assert isinstance(made.action, List)
+    assert isinstance(made.action, ListRequest)
 
 
 @pytest.mark.parametrize(
@@ -116,14 +119,14 @@ def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(
 )
 def test_garbage_is_skipped_and_counted(line):
     made = following(thing("a", 1))
-    assert made.line(line, 1.0) == []
+    assert made.handle_line(line, 1.0) == []
     assert made.skipped == 1
     assert isinstance(made.action, WatchRequest)
 
 
 def test_watch_that_ends_at_its_time_is_followed_by_the_next_at_once():
     made = following()
-    made.line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
+    made.handle_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
     made.closed(made.action.timeout_s)
     assert made.action.version == "20"
 
@@ -132,10 +135,10 @@ def test_watch_that_ends_at_its_time_is_followed_by_the_next_at_once():
 def test_watch_without_events_or_cut_short_is_followed_by_a_comparison(has_event):
     made = following()
     if has_event:
-        made.line(event("ADDED", thing("a", 10)), 1.0)
+        made.handle_line(event("ADDED", thing("a", 10)), 1.0)
     made.closed(50.0 if has_event else made.action.timeout_s)
-    assert made.action == Compare()
-    made.compared(page(version="30"), 400.0)
+    assert made.action == VersionCheck()
+    made.handle_version_check(page(version="30"), 400.0)
     assert made.action.version == ("10" if has_event else "9")
 
 
@@ -143,20 +146,20 @@ def test_resource_version_rollback_causes_a_relist():
     made = following(thing("a", 1), thing("b", 2))
     made.failed(failure(None), 10.0)
     made.waited()
-    assert made.action == Compare()
-    made.compared(page(version="8"), 20.0)
-    assert made.action == List(limits.PAGE_OBJECTS, "")
-    assert deltas(made.listed(page(thing("a", 1), version="8"), 20.0)) == [ObjectDeleted("x/b"), Synced()]
+    assert made.action == VersionCheck()
+    made.handle_version_check(page(version="8"), 20.0)
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "")
+    assert deltas(made.handle_page(page(thing("a", 1), version="8"), 20.0)) == [ObjectDeleted("x/b"), InitialListDone()]
     assert made.action.version == "8"
 
 
 @pytest.mark.parametrize(
-    ("answer", "step"), [({}, Wait), (page(version="v-9"), List), (page(version="9"), WatchRequest)]
+    ("answer", "step"), [({}, Wait), (page(version="v-9"), ListRequest), (page(version="9"), WatchRequest)]
 )
 def test_comparison_needs_a_version(answer, step):
     made = following()
     made.closed(1000.0)
-    made.compared(answer, 1000.0)
+    made.handle_version_check(answer, 1000.0)
     assert isinstance(made.action, step)
 
 
@@ -174,30 +177,30 @@ def test_watches_that_end_at_once_are_paused_longer_each_time():
 
 def test_what_was_deleted_while_away_is_found_by_the_next_list():
     made = following(thing("a", 1), thing("b", 2))
-    made.line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
+    made.handle_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
     made.failed(failure(410), 1.0)
-    assert made.action == List(limits.PAGE_OBJECTS, "")
-    assert deltas(made.listed(page(thing("b", 2), thing("c", 3)), 2.0)) == [
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "")
+    assert deltas(made.handle_page(page(thing("b", 2), thing("c", 3)), 2.0)) == [
         Upsert("x/c", thing("c", 3)),
         ObjectDeleted("x/a"),
-        Synced(),
+        InitialListDone(),
     ]
 
 
 def test_outdated_as_an_event_lists_again():
     made = following(thing("a", 1))
-    made.line(event("MODIFIED", thing("a", 3)), 1.0)
-    made.line(event("ERROR", {"kind": "Status", "code": 410, "message": "too old"}), 1.0)
-    assert isinstance(made.action, List)
+    made.handle_line(event("MODIFIED", thing("a", 3)), 1.0)
+    made.handle_line(event("ERROR", {"kind": "Status", "code": 410, "message": "too old"}), 1.0)
+    assert isinstance(made.action, ListRequest)
 
 
 def test_server_that_calls_everything_outdated_is_not_hammered():
     made, now, asked = machine(), 0.0, 0
     while now < 60.0:
         match made.action:
-            case List():
+            case ListRequest():
                 asked += 1
-                made.listed(page(), now)
+                made.handle_page(page(), now)
             case WatchRequest():
                 made.failed(failure(410), now)
             case Wait(until):
@@ -210,25 +213,25 @@ def test_expired_continue_token_restarts_the_list_then_disables_pagination():
     made, now = machine(), 0.0
     for _ in range(limits.MAX_STALE_PAGES):
         assert made.action.limit == limits.PAGE_OBJECTS
-        made.listed(page(thing("a", 1), more="next"), now)
+        made.handle_page(page(thing("a", 1), more="next"), now)
         made.failed(failure(410), now)
         now = made.action.until
         made.waited()
-    assert made.action == List(0, "")
-    assert deltas(made.listed(page(thing("b", 2)), now)) == [
+    assert made.action == ListRequest(0, "")
+    assert deltas(made.handle_page(page(thing("b", 2)), now)) == [
         Upsert("x/b", thing("b", 2)),
         ObjectDeleted("x/a"),
-        Synced(),
+        InitialListDone(),
     ]
 
 
 def test_failed_page_is_retried_with_the_same_token():
     made = machine()
-    made.listed(page(thing("a", 1), more="next"), 0.0)
+    made.handle_page(page(thing("a", 1), more="next"), 0.0)
     made.failed(failure(None), 0.0)
     made.waited()
-    assert made.action == List(limits.PAGE_OBJECTS, "next")
-    assert ObjectDeleted("x/a") not in made.listed(page(thing("b", 2)), 1.0)
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "next")
+    assert ObjectDeleted("x/a") not in made.handle_page(page(thing("b", 2)), 1.0)
 
 
 @pytest.mark.parametrize(
@@ -237,16 +240,16 @@ def test_failed_page_is_retried_with_the_same_token():
 )
 def test_rejected_or_failing_page_restarts_the_list(status, times):
     made = machine()
-    made.listed(page(thing("a", 1), more="next"), 0.0)
+    made.handle_page(page(thing("a", 1), more="next"), 0.0)
     for _ in range(times):
-        assert made.action == List(limits.PAGE_OBJECTS, "next")
+        assert made.action == ListRequest(limits.PAGE_OBJECTS, "next")
         assert True not in states(made.failed(failure(status), 0.0))
         made.waited()
-    assert made.action == List(limits.PAGE_OBJECTS, "")
-    assert deltas(made.listed(page(thing("b", 2)), 1.0)) == [
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "")
+    assert deltas(made.handle_page(page(thing("b", 2)), 1.0)) == [
         Upsert("x/b", thing("b", 2)),
         ObjectDeleted("x/a"),
-        Synced(),
+        InitialListDone(),
     ]
 
 
@@ -256,27 +259,27 @@ def test_rejected_or_failing_page_restarts_the_list(status, times):
 def test_server_that_fails_every_continuation_is_asked_for_all_in_one_piece_unless_it_is_overloaded(status, size):
     made = machine()
     for _ in range(limits.MAX_STALE_PAGES):
-        made.listed(page(thing("a", 1), more="next"), 0.0)
-        while made.action != List(made.action.limit, ""):
+        made.handle_page(page(thing("a", 1), more="next"), 0.0)
+        while made.action != ListRequest(made.action.limit, ""):
             made.failed(failure(status), 0.0)
             made.waited()
-    assert made.action == List(size, "")
+    assert made.action == ListRequest(size, "")
 
 
 def test_failures_of_pages_that_come_in_the_end_do_not_add_up():
     made = machine()
     for number in range(2 * limits.MAX_PAGE_FAILURES):
-        made.listed(page(more=f"{number}"), 0.0)
+        made.handle_page(page(more=f"{number}"), 0.0)
         made.failed(failure(500), 0.0)
         made.waited()
-        assert made.action == List(limits.PAGE_OBJECTS, f"{number}")
+        assert made.action == ListRequest(limits.PAGE_OBJECTS, f"{number}")
 
 
 def test_first_page_that_is_refused_is_asked_for_again():
     made = machine()
     made.failed(failure(400), 0.0)
     made.waited()
-    assert made.action == List(limits.PAGE_OBJECTS, "", CACHED)
+    assert made.action == ListRequest(limits.PAGE_OBJECTS, "", CACHED)
 
 
 @pytest.mark.parametrize("status", [429, 503, 500, 504, None])
@@ -301,29 +304,29 @@ def test_denial_is_reported_once_and_retried_slowly(status):
 
 def test_kind_that_is_not_installed_counts_as_empty_and_is_polled():
     made = machine(may_be_absent=True)
-    assert deltas(made.failed(failure(404), 0.0)) == [Synced()]
+    assert deltas(made.failed(failure(404), 0.0)) == [InitialListDone()]
     assert isinstance(made.action, Wait)
     made.waited()
     assert deltas(made.failed(failure(404), 60.0)) == []
     made.waited()
-    assert deltas(made.listed(page(thing("a", 1)), 120.0)) == [Upsert("x/a", thing("a", 1)), Synced()]
+    assert deltas(made.handle_page(page(thing("a", 1)), 120.0)) == [Upsert("x/a", thing("a", 1)), InitialListDone()]
     assert deltas(made.failed(failure(404), 130.0)) == []
     made.waited()
-    assert deltas(made.failed(failure(404), 190.0)) == [ObjectDeleted("x/a"), Synced()]
+    assert deltas(made.failed(failure(404), 190.0)) == [ObjectDeleted("x/a"), InitialListDone()]
 
 
 def test_kind_that_is_removed_after_its_objects_is_missed_at_once():
     made = following(thing("a", 1), may_be_absent=True)
     made.opened(1.0)
-    made.line(event("DELETED", thing("a", 2)), 2.0)
-    assert [state.is_absent for state in made.failed(failure(404), 3.0) if isinstance(state, State)] == [True]
+    made.handle_line(event("DELETED", thing("a", 2)), 2.0)
+    assert [state.is_absent for state in made.failed(failure(404), 3.0) if isinstance(state, WatchHealth)] == [True]
 
 
 def test_kind_that_vanishes_with_its_objects_is_believed_when_asked_again():
     made = following(thing("a", 1), may_be_absent=True)
     assert states(made.failed(failure(404), 0.0)) == [False]
     made.waited()
-    assert deltas(made.listed(page(thing("a", 1)), 60.0)) == [Synced()]
+    assert deltas(made.handle_page(page(thing("a", 1)), 60.0)) == [InitialListDone()]
     assert deltas(made.failed(failure(404), 120.0)) == []
 
 
@@ -340,14 +343,14 @@ def after_outage(made, outage_s, starting_s, says):
             made.failed(failure(None), now)
         elif now < ends + starting_s:
             made.failed(failure(says), now)
-        elif isinstance(action, List):
-            made.listed(page(thing("a", 1), thing("new", 50), version="60"), now)
+        elif isinstance(action, ListRequest):
+            made.handle_page(page(thing("a", 1), thing("new", 50), version="60"), now)
             return now - ends
-        elif isinstance(action, Compare):
-            made.compared(page(version="60"), now)
+        elif isinstance(action, VersionCheck):
+            made.handle_version_check(page(version="60"), now)
         else:
             made.opened(now)
-            made.line(event("ERROR", {"code": 410}), now)
+            made.handle_line(event("ERROR", {"code": 410}), now)
     raise AssertionError("nothing is listed")
 
 
@@ -358,7 +361,7 @@ def after_outage(made, outage_s, starting_s, says):
 )
 def test_changes_are_seen_soon_after_an_outage(seed, outage_s, starting_s, says):
     made = Reflector("things", Random(seed), may_be_absent=True)
-    made.listed(page(thing("a", 1)), 0.0)
+    made.handle_page(page(thing("a", 1)), 0.0)
     made.opened(0.0)
     assert after_outage(made, outage_s, starting_s, says) < 12.0
 
@@ -384,7 +387,10 @@ def test_server_restored_from_a_backup_is_believed():
     made.failed(failure(410), 0.0)
     if isinstance(made.action, Wait):
         made.waited()
-    assert deltas(made.listed(page(thing("a", 5), version="6"), 1.0)) == [Upsert("x/a", thing("a", 5)), Synced()]
+    assert deltas(made.handle_page(page(thing("a", 5), version="6"), 1.0)) == [
+        Upsert("x/a", thing("a", 5)),
+        InitialListDone(),
+    ]
     assert made.action.version == "6"
 
 
@@ -401,7 +407,7 @@ def test_pages_that_are_too_large_are_asked_for_in_smaller_ones():
 @pytest.mark.parametrize("answer", [None, [], "x", {"items": 7}, {"items": []}, {"metadata": 3, "items": [4]}])
 def test_invalid_list_is_retried(answer):
     made = machine()
-    assert Synced() not in made.listed(answer, 0.0)
+    assert InitialListDone() not in made.handle_page(answer, 0.0)
     assert isinstance(made.action, Wait)
 
 
@@ -451,15 +457,19 @@ def play(server, made, follower, is_flaky, now):
         case Wait(until):
             made.waited()
             return max(now, until)
-        case List():
+        case ListRequest():
             pages_change = action.continuation and server.rng.random() < 0.2
             take(
                 made.failed(failure(server.rng.choice([410, 500, None, 429, 403])), now)
                 if is_flaky or pages_change
-                else made.listed(server.page(action), now)
+                else made.handle_page(server.page(action), now)
             )
-        case Compare():
-            take(made.failed(failure(503), now) if is_flaky else made.compared(page(version=str(server.version)), now))
+        case VersionCheck():
+            take(
+                made.failed(failure(503), now)
+                if is_flaky
+                else made.handle_version_check(page(version=str(server.version)), now)
+            )
         case WatchRequest(version):
             if int(version) < server.oldest:
                 take(made.failed(failure(410), now))
@@ -468,9 +478,9 @@ def play(server, made, follower, is_flaky, now):
             for at, line in server.log:
                 if at > int(version) and made.action is action:
                     if is_flaky and server.rng.random() < 0.3:
-                        take(made.line(server.rng.choice([b"garbage", event("ERROR", {"code": 410})]), now))
+                        take(made.handle_line(server.rng.choice([b"garbage", event("ERROR", {"code": 410})]), now))
                         continue
-                    take(made.line(line, now))
+                    take(made.handle_line(line, now))
             if made.action is action:
                 take(made.closed(now + server.rng.choice([0, 300])))
     return now

@@ -8,7 +8,7 @@ import trio
 
 from tests.unit.kube.server import Reply, asking, until
 from weave.kube import limits
-from weave.kube.reflector import ObjectDeleted, State, Synced, Upsert
+from weave.kube.reflector import InitialListDone, ObjectDeleted, Upsert, WatchHealth
 from weave.kube.resource import PODS
 from weave.kube.watch import list_and_watch
 
@@ -45,7 +45,7 @@ async def arriving(script, enough):
 
     async def take(changes):
         for change in changes:
-            (states if isinstance(change, State) else seen).append(change)
+            (states if isinstance(change, WatchHealth) else seen).append(change)
 
     async with asking(script) as (server, client), trio.open_nursery() as nursery:
         nursery.start_soon(lambda: list_and_watch(client, PODS, take, rng=Random(1)))
@@ -80,7 +80,7 @@ async def test_bad_watches_are_survived_and_nothing_is_missed(bad_watch):
     seen, _, _ = await arriving(
         Script([page(pod("a", 1))], [bad_watch, bad_watch, good]), lambda seen, _: ObjectDeleted("x/a") in seen
     )
-    assert seen[:2] == [Upsert("x/a", pod("a", 1)), Synced()]
+    assert seen[:2] == [Upsert("x/a", pod("a", 1)), InitialListDone()]
     assert Upsert("x/b", pod("b", 20)) in seen
 
 
@@ -95,8 +95,10 @@ async def test_bad_watches_are_survived_and_nothing_is_missed(bad_watch):
     ],
 )
 async def test_bad_lists_are_reported_and_retried(bad_list):
-    seen, states, _ = await arriving(Script([bad_list, page(pod("a", 1))], [HANG]), lambda seen, _: Synced() in seen)
-    assert seen == [Upsert("x/a", pod("a", 1)), Synced()]
+    seen, states, _ = await arriving(
+        Script([bad_list, page(pod("a", 1))], [HANG]), lambda seen, _: InitialListDone() in seen
+    )
+    assert seen == [Upsert("x/a", pod("a", 1)), InitialListDone()]
     assert [state.is_healthy for state in states] == [False, True]
 
 
@@ -136,8 +138,8 @@ async def test_server_that_never_answers_is_left_too(monkeypatch):
         answers.append(request)
         return never() if len(answers) < 3 else HANG if "watch" in request.query else page(pod("a", 1))
 
-    seen, _, _ = await arriving(script, lambda seen, _: Synced() in seen)
-    assert seen == [Upsert("x/a", pod("a", 1)), Synced()]
+    seen, _, _ = await arriving(script, lambda seen, _: InitialListDone() in seen)
+    assert seen == [Upsert("x/a", pod("a", 1)), InitialListDone()]
 
 
 async def test_slow_consumer_applies_backpressure_and_loses_nothing():

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Mapping
 
 from weave.addresses import IPAddress, parse_address
-from weave.api.flows import FlowEndReport, FlowReport
-from weave.npc.policy.model import Cluster, Pod
+from weave.api.flows import FlowEndpointReport, FlowReport
+from weave.npc.policy.model import ClusterSnapshot, Pod
 
 
 def container_of(pod: Pod) -> str:
@@ -12,17 +12,17 @@ def container_of(pod: Pod) -> str:
     return f"container of {pod.namespace}/{pod.name}"
 
 
-def owners_of(cluster: Cluster) -> Mapping[IPAddress, str]:
+def owners_of(cluster: ClusterSnapshot) -> Mapping[IPAddress, str]:
     """Return which container has an address."""
     return {address: container_of(pod) for pod in cluster.pods.values() for address in pod.addresses}
 
 
-def end(address: str, name: str = "", container: str = "", host: str = "") -> FlowEndReport:
+def end(address: str, name: str = "", container: str = "", host: str = "") -> FlowEndpointReport:
     """Return one end; an address alone is outside the network."""
     return {"Name": name or address, "Address": address, "NickName": host, "ContainerID": container}
 
 
-def end_at(cluster: Cluster, address: IPAddress) -> FlowEndReport:
+def end_at(cluster: ClusterSnapshot, address: IPAddress) -> FlowEndpointReport:
     """Return the owner of an address."""
     pod = next((pod for pod in cluster.pods.values() if address in pod.addresses), None)
     if pod is None:
@@ -31,8 +31,8 @@ def end_at(cluster: Cluster, address: IPAddress) -> FlowEndReport:
 
 
 def flow(
-    source: FlowEndReport,
-    destination: FlowEndReport,
+    source: FlowEndpointReport,
+    destination: FlowEndpointReport,
     port: int = 80,
     *,
     protocol: str = "tcp",
@@ -55,7 +55,7 @@ def flow(
     }
 
 
-def flows_between(cluster: Cluster, talks: Iterable[tuple[str, str, str, int]]) -> list[FlowReport]:
+def flows_between(cluster: ClusterSnapshot, talks: Iterable[tuple[str, str, str, int]]) -> list[FlowReport]:
     """Return a flow for each client, server, protocol and port."""
     return [
         flow(

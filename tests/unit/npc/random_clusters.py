@@ -9,18 +9,17 @@ from weave.labels import POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
-    Action,
     AnyPort,
     BlockPeer,
-    Cluster,
     ClusterIdentity,
     ClusterPeer,
     ClusterPolicy,
+    ClusterSnapshot,
     ContainerPort,
     EndpointSlice,
     HostPeer,
     IcmpType,
-    Invalid,
+    InvalidPart,
     JoinedEndpoint,
     Key,
     NamedPort,
@@ -41,6 +40,7 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
     Tier,
+    TierAction,
     TierRule,
 )
 from weave.npc.policy.selectors import make_selector
@@ -82,7 +82,7 @@ ports = st.one_of(
     st.builds(AnyPort, protocols),
     st.builds(NamedPort, st.none() | protocols, st.sampled_from(("web", "dns"))),
     st.builds(IcmpType, st.sampled_from((8, 13, 128))),
-    st.just(Invalid("port")),
+    st.just(InvalidPart("port")),
 )
 blocks = st.builds(
     BlockPeer,
@@ -97,7 +97,7 @@ other_peers = st.one_of(
     st.builds(NodePeer, selectors),
     st.builds(OutsidePeer, blocks, st.booleans(), st.booleans()),
     st.builds(HostPeer, st.booleans()),
-    st.just(Invalid("peer")),
+    st.just(InvalidPart("peer")),
     st.builds(ServicePeer, st.sampled_from((None, "x")), st.sampled_from((None, "s0")), selectors),
 )
 tier_peers = st.builds(PodPeer, selectors, selectors) | other_peers
@@ -133,7 +133,7 @@ rules = st.builds(
 tier_rules = st.builds(
     TierRule,
     st.sampled_from(("", "first")),
-    st.sampled_from(Action),
+    st.sampled_from(TierAction),
     st.lists(tier_peers, min_size=1, max_size=2).map(tuple),
     st.none() | st.lists(ports, min_size=1, max_size=2).map(tuple),
 )
@@ -156,7 +156,7 @@ def pods(draw: st.DrawFn, number: int) -> Pod:
 
 
 @st.composite
-def clusters(draw: st.DrawFn) -> Cluster:
+def clusters(draw: st.DrawFn) -> ClusterSnapshot:
     found = [draw(pods(number)) for number in range(1, draw(st.integers(1, 5)) + 1)]
     policies = [
         NetworkPolicy(
@@ -180,7 +180,7 @@ def clusters(draw: st.DrawFn) -> Cluster:
         PolicyService(draw(st.sampled_from(NAMESPACES)), f"s{number}", draw(labels), (), (), draw(labels))
         for number in range(draw(st.integers(0, 2)))
     ]
-    return Cluster(
+    return ClusterSnapshot(
         {Key(pod.namespace, pod.name): pod for pod in found},
         {name: Namespace(name, {"ns": name}) for name in draw(st.sets(st.sampled_from(NAMESPACES)))},
         {name: Node(name, {"ns": name}, (address,), MESH_ADDRESSES[name]) for name, address in NODES.items()},
@@ -194,10 +194,10 @@ def clusters(draw: st.DrawFn) -> Cluster:
 
 
 @st.composite
-def joined_clusters(draw: st.DrawFn) -> Cluster:
+def joined_clusters(draw: st.DrawFn) -> ClusterSnapshot:
     """Draw a cluster that may be named, with one more policy whose peers depend on joined clusters."""
     peers = st.lists(joined_peers, min_size=1, max_size=2).map(tuple)
-    denials = st.tuples(st.builds(TierRule, st.just(""), st.just(Action.DENY), peers, st.none()))
+    denials = st.tuples(st.builds(TierRule, st.just(""), st.just(TierAction.DENY), peers, st.none()))
     policy = ClusterPolicy("joined", Tier.ADMIN, -1, Selector(), Selector(), draw(denials), draw(denials))
     cluster = draw(clusters())
     return replace(

@@ -11,10 +11,10 @@ from weave.npc.explain.allowed_requests import (
     requests_text,
 )
 from weave.npc.policy.manifests import gather, parse
-from weave.npc.policy.model import Cluster, Protocol
+from weave.npc.policy.model import ClusterSnapshot, Protocol
 
 
-def cluster(*patterns: dict[str, str], **more: Any) -> Cluster:
+def cluster(*patterns: dict[str, str], **more: Any) -> ClusterSnapshot:
     """Return a cluster in which the client may send some requests to the server, or anything if there are none."""
     content = {"rules": {"http": list(patterns)}} if patterns else {}
     return gather(

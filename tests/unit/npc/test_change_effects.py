@@ -8,15 +8,15 @@ import pytest
 from tests.unit.npc.flows import end_at, flow, owners_of
 from weave.addresses import ip_address
 from weave.cli.policy.deny_check import require_denied
-from weave.cli.policy.flow_history import FlowHistory
+from weave.cli.policy.flow_history import CollectedFlows
 from weave.errors import LocalError
 from weave.npc.explain.change_effects import openings
 from weave.npc.explain.connection import trace_text
 from weave.npc.explain.suggestion import suggest
 from weave.npc.explain.terminal_wording import for_terminal
 from weave.npc.policy.manifests import gather, parse, with_implied_namespaces
-from weave.npc.policy.matching import PodConnection, Policies, end_of
-from weave.npc.policy.model import Cluster, Pod, Protocol
+from weave.npc.policy.matching import PodConnection, Policies, endpoint_of
+from weave.npc.policy.model import ClusterSnapshot, Pod, Protocol
 
 PODS = {
     name: Pod("default", name, {"app": name}, (ip_address(f"10.32.0.{number}"),))
@@ -44,12 +44,12 @@ def policy(name: str, client: str, port: str = "80", rules: Any = None) -> Any:
     )
 
 
-def cluster(*policies: Any) -> Cluster:
+def cluster(*policies: Any) -> ClusterSnapshot:
     return with_implied_namespaces(gather([*PODS.values(), *policies]))
 
 
 WEB, CLIENT, JOB = (end_at(cluster(), pod.addresses[0]) for pod in PODS.values())
-HISTORY = FlowHistory([flow(CLIENT, WEB), flow(JOB, WEB)], owners_of(cluster()), ())
+HISTORY = CollectedFlows([flow(CLIENT, WEB), flow(JOB, WEB)], owners_of(cluster()), ())
 
 
 def test_new_ports_and_lifted_http_rules_are_listed() -> None:
@@ -101,5 +101,5 @@ def test_deny_must_take_effect(word: str, others: Any, reason: str, monkeypatch:
     ],
 )
 def test_a_trace_on_a_terminal_names_the_connection(client: str, words: str) -> None:
-    connection = PodConnection(end_of(PODS[client], 4), end_of(PODS["web"], 4), Protocol.TCP, 80)
+    connection = PodConnection(endpoint_of(PODS[client], 4), endpoint_of(PODS["web"], 4), Protocol.TCP, 80)
     assert words in for_terminal(trace_text(Policies(cluster(policy("old", "client"))), connection))

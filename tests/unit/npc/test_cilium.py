@@ -11,7 +11,7 @@ from tests.conformance.policy.runner import connect
 from weave.npc.explain.connection import trace_text
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import gather, parse
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, end_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies, endpoint_of
 from weave.npc.policy.model import ClusterPolicy, CombinedPolicy, Namespace, NetworkPolicy, Node, Pod, Protocol
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.source.store import ObjectKey, ObjectRemoved, PolicyStore, changed
@@ -22,7 +22,7 @@ PODS = {
     for index, (name, place) in enumerate(NAMES.items(), 1)
 }
 SPACES = [Namespace(name, {"kubernetes.io/metadata.name": name, "team": name}) for name in "xy"]
-OUTSIDE = ConnectionEnd(ip_address("198.51.100.1"))
+OUTSIDE = ConnectionEndpoint(ip_address("198.51.100.1"))
 SERVER = {"matchLabels": {"app": "server"}}
 CLIENT = {"fromEndpoints": [{"matchLabels": {"app": "client"}}]}
 
@@ -45,8 +45,8 @@ def allowed(
 ) -> bool:
     value = parse(policy)
     known = Policies(gather([*PODS.values(), *SPACES, value]))
-    end = OUTSIDE if source == "outside" else end_of(PODS[source], family)
-    return evaluate(known, PodConnection(end, end_of(PODS["server"], family), Protocol.TCP, port, request)).allowed
+    end = OUTSIDE if source == "outside" else endpoint_of(PODS[source], family)
+    return evaluate(known, PodConnection(end, endpoint_of(PODS["server"], family), Protocol.TCP, port, request)).allowed
 
 
 @pytest.mark.parametrize(
@@ -170,14 +170,14 @@ def open_ends(*policies: Mapping[str, Any]) -> set[str]:
     node = Node("n1", {"node-role.kubernetes.io/control-plane": ""}, (ip_address("198.51.100.9"),))
     known = Policies(gather([*PODS.values(), *SPACES, node, *map(parse, policies)]))
     ends = {
-        **{name: end_of(PODS[name], 4) for name in ("client", "other", "far")},
+        **{name: endpoint_of(PODS[name], 4) for name in ("client", "other", "far")},
         "outside": OUTSIDE,
-        "node": ConnectionEnd(node.addresses[0]),
+        "node": ConnectionEndpoint(node.addresses[0]),
     }
     return {
         name
         for name, end in ends.items()
-        if evaluate(known, PodConnection(end, end_of(PODS["server"], 4), Protocol.TCP, 80)).allowed
+        if evaluate(known, PodConnection(end, endpoint_of(PODS["server"], 4), Protocol.TCP, 80)).allowed
     }
 
 
@@ -281,12 +281,12 @@ def test_l7_rule_without_peers_applies_to_all_servers() -> None:
     assert isinstance(value, NetworkPolicy)
     assert not value.problems
     known = Policies(gather([*PODS.values(), *SPACES, value]))
-    client = end_of(PODS["client"], 4)
+    client = endpoint_of(PODS["client"], 4)
     for server, host, is_allowed in (
         (OUTSIDE, "a.example", True),
         (OUTSIDE, "b.example", False),
-        (end_of(PODS["server"], 4), "a.example", True),
-        (end_of(PODS["server"], 4), "b.example", False),
+        (endpoint_of(PODS["server"], 4), "a.example", True),
+        (endpoint_of(PODS["server"], 4), "b.example", False),
     ):
         request = HttpRequest("GET", "/", host)
         assert evaluate(known, PodConnection(client, server, Protocol.TCP, 80, request)).allowed is is_allowed
@@ -357,13 +357,13 @@ def test_domain_names_open_their_addresses_but_never_pods() -> None:
     pod = PODS["client"].addresses[0]
     assert OUTSIDE.address is not None
     policies = Policies(replace(known, domains={"api.example": frozenset([OUTSIDE.address, pod])}))
-    server = end_of(PODS["server"], 4)
+    server = endpoint_of(PODS["server"], 4)
     for end, port, is_allowed in (
         (OUTSIDE, 80, True),
-        (policies.end(pod), 80, False),
-        (policies.end(pod), 53, True),
+        (policies.endpoint(pod), 80, False),
+        (policies.endpoint(pod), 53, True),
         *(
-            (ConnectionEnd(None, domain=name), 80, is_open)
+            (ConnectionEndpoint(None, domain=name), 80, is_open)
             for name, is_open in {
                 "api.example": True,
                 "x.one.example": True,

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.npc.test_cilium import CLIENT, PODS, SERVER, SPACES, manifest, ports
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import gather, parse
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, end_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies, endpoint_of
 from weave.npc.policy.model import Protocol
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 
@@ -94,6 +94,6 @@ def test_example_matches_its_documentation(example: str) -> None:
     )
     for source, destination, port, asked, is_allowed in cases:
         address = ADDRESSES.get(destination)
-        end = end_of(PODS[destination], 4) if address is None else ConnectionEnd(ip_address(address))
-        verdict = evaluate(policies, PodConnection(end_of(PODS[source], 4), end, Protocol.TCP, port, asked))
+        end = endpoint_of(PODS[destination], 4) if address is None else ConnectionEndpoint(ip_address(address))
+        verdict = evaluate(policies, PodConnection(endpoint_of(PODS[source], 4), end, Protocol.TCP, port, asked))
         assert verdict.allowed is is_allowed, (source, destination, port, asked)

@@ -14,7 +14,7 @@ from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.fail_closed import FailClosed
 from weave.npc.policy.manifests import gather, parse, with_implied_namespaces
 from weave.npc.policy.matching import PodConnection, Policies
-from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, Cluster, Protocol
+from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Protocol
 
 ENDS = {
     "db": "10.32.0.3",
@@ -34,7 +34,7 @@ def manifest(kind: str, name: str, version: str = "v1", labels: Any = None, **pa
     return {"apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": labels}, **parts}
 
 
-def cluster(**spec: Any) -> Cluster:
+def cluster(**spec: Any) -> ClusterSnapshot:
     """Return two hosts, of which h1 has a Node object and the pods web and db, with one policy for web."""
     objects = [
         manifest("Node", "h1", status={"addresses": [{"type": "InternalIP", "address": ENDS["host"]}]}),
@@ -71,14 +71,16 @@ def cluster(**spec: Any) -> Cluster:
     return Placement(Mode.KUBERNETES).place(known, [bridge], hosts).cluster
 
 
-def reachable(known: Cluster, protocol: Protocol | None = Protocol.TCP, port: int = 80) -> set[str]:
+def reachable(known: ClusterSnapshot, protocol: Protocol | None = Protocol.TCP, port: int = 80) -> set[str]:
     policies = Policies(known)
     return {
         name
         for name, address in ENDS.items()
         if evaluate(
             policies,
-            PodConnection(policies.end(ip_address("10.32.0.2")), policies.end(ip_address(address)), protocol, port),
+            PodConnection(
+                policies.endpoint(ip_address("10.32.0.2")), policies.endpoint(ip_address(address)), protocol, port
+            ),
         ).allowed
     }
 
@@ -149,7 +151,7 @@ def test_an_unsupported_label_isolates_only_the_pods_that_the_other_labels_selec
 
 
 def test_rules_fail_closed_while_hosts_or_services_are_unknown() -> None:
-    def open_to(known: Cluster, *, hosts: bool = True, services: bool = True) -> set[str]:
+    def open_to(known: ClusterSnapshot, *, hosts: bool = True, services: bool = True) -> set[str]:
         known = replace(known, nodes=known.nodes if hosts else {}, services=known.services if services else {})
         return reachable(FailClosed().apply(known, knows_hosts=hosts, knows_services=services))
 

@@ -9,15 +9,14 @@ from tests.conformance.policy.runner import by_evaluator, by_naive_matcher, conn
 from tests.unit.npc.worlds import all_probes, worlds
 from weave.npc.policy.evaluator import Stage, StageVerdict, evaluate
 from weave.npc.policy.manifests import gather
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, end_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies, endpoint_of
 from weave.npc.policy.model import (
-    Action,
     AnyPort,
     BlockPeer,
     ClusterPolicy,
     ContainerPort,
     Direction,
-    Invalid,
+    InvalidPart,
     NamedPort,
     Namespace,
     NetworkPolicy,
@@ -29,6 +28,7 @@ from weave.npc.policy.model import (
     Protocol,
     Selector,
     Tier,
+    TierAction,
     TierRule,
 )
 
@@ -39,12 +39,12 @@ B = Pod("x", "b", {}, (ip_address("10.0.0.2"), ip_address("fd00::2")), (Containe
 HOST = Pod("x", "host", {}, (ip_address("192.0.2.1"),), node="n1", host_network=True)
 NODES = (Node("n1", {}, (ip_address("192.0.2.1"),)), Node("n2", {}, (ip_address("192.0.2.2"),)))
 CLOSED = NetworkPolicy("x", "closed", EVERY, (), ())
-OUTSIDE = ConnectionEnd(ip_address("198.51.100.1"))
+OUTSIDE = ConnectionEndpoint(ip_address("198.51.100.1"))
 
 
 def verdict(*policies, source=A, destination=B, protocol=Protocol.TCP, port=80):
     known = Policies(gather([A, B, HOST, SPACE, *NODES, *policies]))
-    ends = [end if isinstance(end, ConnectionEnd) else end_of(end, 4) for end in (source, destination)]
+    ends = [end if isinstance(end, ConnectionEndpoint) else endpoint_of(end, 4) for end in (source, destination)]
     return evaluate(known, PodConnection(*ends, protocol, port))
 
 
@@ -68,7 +68,7 @@ def test_nothing_is_closed_without_a_policy():
 
 @pytest.mark.parametrize(
     ("source", "destination", "reason"),
-    [(A, A, "itself"), (ConnectionEnd(ip_address("192.0.2.2")), B, "node"), (OUTSIDE, HOST, "host's network")],
+    [(A, A, "itself"), (ConnectionEndpoint(ip_address("192.0.2.2")), B, "node"), (OUTSIDE, HOST, "host's network")],
 )
 def test_what_policy_never_concerns(source, destination, reason):
     found = verdict(CLOSED, source=source, destination=destination)
@@ -77,7 +77,7 @@ def test_what_policy_never_concerns(source, destination, reason):
 
 
 def test_node_of_another_pod_is_not_exempt():
-    assert not verdict(CLOSED, source=ConnectionEnd(ip_address("192.0.2.1"))).allowed
+    assert not verdict(CLOSED, source=ConnectionEndpoint(ip_address("192.0.2.1"))).allowed
 
 
 def test_pod_of_the_hosts_network_is_no_peer():
@@ -88,7 +88,7 @@ def test_pod_of_the_hosts_network_is_no_peer():
 def test_external_addresses_match_cidr_blocks():
     block = PolicyRule((BlockPeer(ip_network("198.51.100.0/24"), (ip_network("198.51.100.1/32"),)),), None)
     assert not verdict(opens(block), source=OUTSIDE).allowed
-    assert verdict(opens(block), source=ConnectionEnd(ip_address("198.51.100.2"))).allowed
+    assert verdict(opens(block), source=ConnectionEndpoint(ip_address("198.51.100.2"))).allowed
 
 
 def test_pod_without_an_address_is_in_no_block():
@@ -110,13 +110,15 @@ def test_named_port_is_the_destinations_own():
 
 
 def test_invalid_peer_or_port_allows_nothing():
-    assert not verdict(opens(PolicyRule((Invalid("?"),), None))).allowed
-    assert not verdict(opens(PolicyRule(None, (Invalid("?"),)))).allowed
+    assert not verdict(opens(PolicyRule((InvalidPart("?"),), None))).allowed
+    assert not verdict(opens(PolicyRule(None, (InvalidPart("?"),)))).allowed
 
 
-@pytest.mark.parametrize(("action", "allowed"), [(Action.ACCEPT, True), (Action.DENY, False), (Action.PASS, False)])
+@pytest.mark.parametrize(
+    ("action", "allowed"), [(TierAction.ACCEPT, True), (TierAction.DENY, False), (TierAction.PASS, False)]
+)
 def test_invalid_tier_rule_accepts_nothing_and_denies_everything(action, allowed):
-    rule = TierRule("", action, (PodPeer(EVERY, EVERY), Invalid("?")), None)
+    rule = TierRule("", action, (PodPeer(EVERY, EVERY), InvalidPart("?")), None)
     policy = ClusterPolicy("tier", Tier.ADMIN, 0, EVERY, EVERY, (rule,), ())
     found = verdict(policy)
     assert found.allowed is allowed
@@ -124,7 +126,7 @@ def test_invalid_tier_rule_accepts_nothing_and_denies_everything(action, allowed
 
 
 def test_deciding_rule_is_named():
-    rules = (PolicyRule((Invalid("?"),), None), PolicyRule(None, None))
+    rules = (PolicyRule((InvalidPart("?"),), None), PolicyRule(None, None))
     decided = verdict(opens(*rules)).ingress.findings[-1]
     assert (decided.stage, decided.policies, decided.rule) == (Stage.POLICY, ("x/opens",), 1)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.policy.runner import passes
-from weave.npc.explain.ends import find_connections, parse_port
+from weave.npc.explain.endpoints import find_connections, parse_port
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import gather
 from weave.npc.policy.matching import Policies

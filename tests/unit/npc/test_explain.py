@@ -6,7 +6,7 @@ import pytest
 
 from weave.errors import LocalError
 from weave.npc.explain.connection import trace_json, trace_text, traces_json, traces_text
-from weave.npc.explain.ends import find_connections, parse_port
+from weave.npc.explain.endpoints import find_connections, parse_port
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import gather, parse
 from weave.npc.policy.matching import Policies

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.model import Action, Tier
+from weave.npc.policy.model import Tier, TierAction
 from weave.npc.source.files import IGNORED, merge, read_objects
 
 POD = "{apiVersion: v1, kind: Pod, metadata: {name: %s}}"
@@ -191,7 +191,7 @@ def test_policies_of_the_older_api_are_read_as_the_new_ones(kind, priority, tier
         f"spec: {{{priority}subject: {{namespaces: {{}}}}, {rules}}}}}"
     ).objects.values()
     assert (found.value.name, found.value.tier, found.value.problems) == (f"{kind}/default", tier, ())
-    assert [rule.action for rule in found.value.egress] == [Action.ACCEPT, Action.DENY]
+    assert [rule.action for rule in found.value.egress] == [TierAction.ACCEPT, TierAction.DENY]
 
 
 # YAML and JSON

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
-from weave.npc.http.maps import Maps, Rows, as_mapping, maps_of, steps
+from weave.npc.http.maps import Maps, Rows, as_mapping, maps_of, update_steps
 from weave.npc.policy.evaluator import decide
 from weave.npc.policy.manifests import gather, parse
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies
-from weave.npc.policy.model import Cluster, Direction, Key, Node, Protocol
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies
+from weave.npc.policy.model import ClusterSnapshot, Direction, Key, Node, Protocol
 from weave.npc.policy.requests import HttpRequest, TlsConnection, resolve_path
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.requests import plan_requests, without_requests
@@ -65,7 +65,7 @@ def content(rng: random.Random) -> dict[str, Any]:
     )
 
 
-def cluster(rng: random.Random) -> Cluster:
+def cluster(rng: random.Random) -> ClusterSnapshot:
     """Return a cluster with some policies for the server."""
     rules: list[Any] = []
     for _ in range(rng.randint(1, 3)):
@@ -94,8 +94,8 @@ def matches(loaded: dict[str, Rows], subject: str, peers: str, peer: Any, reques
 
 
 def wanted(policies: Policies, source: Any, request: HttpRequest | TlsConnection) -> bool:
-    server = ConnectionEnd(SERVERS[source.version], PODS["server"])
-    connection = PodConnection(policies.end(source), server, Protocol.TCP, 80, request)
+    server = ConnectionEndpoint(SERVERS[source.version], PODS["server"])
+    connection = PodConnection(policies.endpoint(source), server, Protocol.TCP, 80, request)
     return decide(policies, connection, Direction.INGRESS).allowed
 
 
@@ -122,7 +122,7 @@ def test_maps_match_the_policy_before_during_and_after_a_change(seed: int) -> No
     for source, request, was, _ in cases:
         assert is_allowed(loaded, source, request) == was or not reaches(old, source), (source, request)
     has_changed = False
-    for name, rows in steps(before, after):
+    for name, rows in update_steps(before, after):
         loaded[name] = rows
         has_changed = has_changed or name == "servers"
         for source, request, was, will in cases:
@@ -131,10 +131,10 @@ def test_maps_match_the_policy_before_during_and_after_a_change(seed: int) -> No
     assert loaded == loaded_by(after)
 
 
-def reaches(known: Cluster, source: Any) -> bool:
+def reaches(known: ClusterSnapshot, source: Any) -> bool:
     """Say whether the kernel lets this client connect at all; the proxy never sees the others."""
     connection = PodConnection(
-        Policies(known).end(source), ConnectionEnd(SERVERS[source.version], PODS["server"]), Protocol.TCP, 80
+        Policies(known).endpoint(source), ConnectionEndpoint(SERVERS[source.version], PODS["server"]), Protocol.TCP, 80
     )
     return decide(Policies(known), connection, Direction.INGRESS).allowed
 
@@ -161,9 +161,9 @@ def test_egress_requests_are_filtered_by_server_address(seed: int) -> None:
     plan, policies = plan_requests(known, LOCAL), Policies(known)
     loaded = dict(as_mapping(maps_of(plan, 1)))
     assert not plan.servers
-    client = ConnectionEnd(SERVER, PODS["server"])
+    client = ConnectionEndpoint(SERVER, PODS["server"])
     for server in (*map(ip_address, OUTSIDE.values()), ip_address("198.51.100.3"), ip_address("192.0.2.1")):
-        connection = PodConnection(client, policies.end(server), Protocol.TCP, 80)
+        connection = PodConnection(client, policies.endpoint(server), Protocol.TCP, 80)
         is_reached = decide(policies, connection, Direction.EGRESS).allowed
         evaluated = plan.senders[SERVER, 80].proxied if (SERVER, 80) in plan.senders else ()
         is_judged = any(first <= server <= last for first, last in map(ends, evaluated))
@@ -190,7 +190,7 @@ def test_egress_requests_to_pods_are_steered_and_filtered_like_the_policy(seed: 
     plan, policies = plan_requests(known, LOCAL), Policies(known)
     loaded, sender = dict(as_mapping(maps_of(plan, 1))), plan.senders.get((SERVER, 80))
     for server in (pod.addresses[0] for name, pod in PODS.items() if name != "server"):
-        connection = PodConnection(policies.end(SERVER), policies.end(server), Protocol.TCP, 80)
+        connection = PodConnection(policies.endpoint(SERVER), policies.endpoint(server), Protocol.TCP, 80)
         is_steered = sender is not None and any(first <= server <= last for first, last in map(ends, sender.proxied))
         for request in rng.sample(REQUESTS, 30):
             is_wanted = decide(policies, replace(connection, request=request), Direction.EGRESS).allowed

@@ -30,11 +30,11 @@ async def test_missing_haproxy_is_reported_and_nothing_is_steered(
         nursery.start_soon(proxy.run)
         await trio.testing.wait_all_tasks_blocked()
         assert not proxy.problem, "the proxy is not needed yet"
-        assert await proxy.follow(PLAN, ()) is None
+        assert await proxy.load_rules(PLAN, ()) is None
         await changed.wait()
         assert "haproxy is not installed" in proxy.problem
         assert "apt install haproxy" in proxy.problem
-        assert await proxy.follow(PLAN, ()) is None
+        assert await proxy.load_rules(PLAN, ()) is None
         nursery.cancel_scope.cancel()
 
 
@@ -44,7 +44,7 @@ async def test_a_disabled_proxy_steers_nothing_and_names_the_chart_value(
     proxy = HttpProxy(tmp_path / "http", "weave", lambda: None, lambda _: None, "off")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(proxy.run)
-        assert await proxy.follow(PLAN, ()) is None
+        assert await proxy.load_rules(PLAN, ()) is None
         assert "httpRules.enabled=true" in proxy.problem
         nursery.cancel_scope.cancel()
 

@@ -17,15 +17,15 @@ from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.endpoints import read_identity, read_joined
 from weave.npc.explain.unmatched import ineffective_peers
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import GroupKind, PortGroup, group_ends, mentions_of
+from weave.npc.policy.groups import GroupKind, PortGroup, group_endpoints, mentions_of
 from weave.npc.policy.manifests import gather, parse, with_implied_namespaces
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, matches_peer
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies, matches_peer
 from weave.npc.policy.matrix import Matrix
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
-    Cluster,
     ClusterPeer,
+    ClusterSnapshot,
     JoinedEndpoint,
     Key,
     Namespace,
@@ -67,7 +67,7 @@ NAMED = {
 }
 
 
-def cluster(policy: Any, response: Any = NAMED) -> Cluster:
+def cluster(policy: Any, response: Any = NAMED) -> ClusterSnapshot:
     objects = [
         manifest("Pod", "web", labels={"app": "web"}, status={"podIP": str(WEB)}),
         manifest("Pod", "db", labels={"app": "db"}, status={"podIP": ENDS["db"]}),
@@ -87,13 +87,15 @@ def cilium(**spec: Any) -> Any:
     )
 
 
-def allowed(known: Cluster, *, is_ingress: bool = False) -> set[str]:
+def allowed(known: ClusterSnapshot, *, is_ingress: bool = False) -> set[str]:
     """Return the ends that web reaches, or that reach web, on the DNS port."""
     policies, rules = Policies(known), Compiler().compile(known, LocalPods({Key("default", "web"): (WEB,)}))
     found = set()
     for name, address in ENDS.items():
         source, destination = (ip_address(address), WEB) if is_ingress else (WEB, ip_address(address))
-        verdict = evaluate(policies, PodConnection(policies.end(source), policies.end(destination), Protocol.UDP, 53))
+        verdict = evaluate(
+            policies, PodConnection(policies.endpoint(source), policies.endpoint(destination), Protocol.UDP, 53)
+        )
         assert passes(rules, FirstPacket(source, destination, Protocol.UDP, 53)) is verdict.allowed, name
         if name != "db" and not mentions_of([known]).domains:
             assert in_matrix(policies, address, is_ingress=is_ingress) is verdict.allowed, name
@@ -103,7 +105,7 @@ def allowed(known: Cluster, *, is_ingress: bool = False) -> set[str]:
 
 def in_matrix(policies: Policies, address: str, *, is_ingress: bool) -> bool:
     """Return the verdict for an address's most specific group. The HTTP proxy uses these groups."""
-    groups = group_ends(policies.cluster, mentions_of([policies.cluster]), 4)
+    groups = group_endpoints(policies.cluster, mentions_of([policies.cluster]), 4)
     blocks = {
         ip_network(str(group).replace("other addresses", "0.0.0.0/0")): index
         for index, group in enumerate(groups)
@@ -291,7 +293,7 @@ def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
 ) -> None:
     address = ip_address(ENDS["south pod"])
     policies = Policies(
-        Cluster(
+        ClusterSnapshot(
             namespaces={"default": Namespace("default", of_namespace)},
             identity=read_identity(NAMED),
             joined_endpoints=(
@@ -308,7 +310,7 @@ def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
     )
     local, remote = (
         matches_peer(policies, ClusterPeer(Selector(), peer, is_denied), end, own_namespace=None)
-        for end in (ConnectionEnd(WEB, Pod("default", "db", of_pod, (WEB,))), ConnectionEnd(address))
+        for end in (ConnectionEndpoint(WEB, Pod("default", "db", of_pod, (WEB,))), ConnectionEndpoint(address))
     )
     is_known = knows_pod and knows_namespace and all(one.key != SERVICE_ACCOUNT_LABEL for one in peer.pods.requirements)
     assert remote in ({local} if is_known else {local, is_denied})

@@ -9,12 +9,11 @@ from tests.unit.npc.worlds import worlds
 from weave.npc.policy.fields import MAX_PARTS, ManifestError
 from weave.npc.policy.manifests import gather, parse
 from weave.npc.policy.model import (
-    Action,
     AnyPort,
     BlockPeer,
     ContainerPort,
     DomainPeer,
-    Invalid,
+    InvalidPart,
     NamedPort,
     NodePeer,
     PodPeer,
@@ -23,6 +22,7 @@ from weave.npc.policy.model import (
     Protocol,
     Selector,
     Tier,
+    TierAction,
 )
 from weave.npc.policy.selectors import parse_selector
 
@@ -235,7 +235,7 @@ def test_ports(port, value):
 def test_invalid_peer_matches_nothing_and_is_reported(peer):
     found = policy({"ingress": [{"from": [peer, {"podSelector": {}}]}]})
     unclear, clear = found.ingress[0].peers
-    assert isinstance(unclear, Invalid)
+    assert isinstance(unclear, InvalidPart)
     assert clear == PodPeer(None, EVERY)
     assert len(found.problems) == 1
     assert found.problems[0].startswith("spec.ingress[0].from[0]")
@@ -265,14 +265,14 @@ def test_invalid_peer_matches_nothing_and_is_reported(peer):
 )
 def test_invalid_port_matches_nothing(port):
     found = policy({"ingress": [{"ports": [port]}]})
-    assert isinstance(found.ingress[0].ports[0], Invalid)
+    assert isinstance(found.ingress[0].ports[0], InvalidPart)
     assert len(found.problems) == 1
 
 
 @pytest.mark.parametrize("rule", [None, "x", {"from": {}}, {"from": [{}], "unless": []}, {"ports": "80"}])
 def test_invalid_rule_allows_nothing(rule):
     found = policy({"ingress": [rule]})
-    assert all(isinstance(peer, Invalid) for peer in found.ingress[0].peers)
+    assert all(isinstance(peer, InvalidPart) for peer in found.ingress[0].peers)
     assert found.problems
 
 
@@ -385,7 +385,7 @@ def test_cluster_policy():
     )
     assert (found.tier, found.priority, found.namespaces) == (Tier.ADMIN, 5, EVERY)
     assert found.pods == parse_selector({"matchLabels": {"a": "b"}}, "")
-    assert (found.ingress[0].name, found.ingress[0].action) == ("one", Action.PASS)
+    assert (found.ingress[0].name, found.ingress[0].action) == ("one", TierAction.PASS)
     assert found.ingress[0].peers == (PodPeer(EVERY, EVERY), PodPeer(EVERY, EVERY))
     assert found.egress[0].peers == (
         BlockPeer(ip_network("10.0.0.0/8")),
@@ -447,13 +447,13 @@ UNCLEAR_RULES = [
 @pytest.mark.parametrize("part", UNCLEAR_RULES)
 @pytest.mark.parametrize(
     ("action", "becomes"),
-    [("Accept", Action.ACCEPT), ("Deny", Action.DENY), ("Pass", Action.DENY), ("Allow", Action.DENY)],
+    [("Accept", TierAction.ACCEPT), ("Deny", TierAction.DENY), ("Pass", TierAction.DENY), ("Allow", TierAction.DENY)],
 )
 def test_invalid_rule_accepts_nothing_or_denies_everything(part, action, becomes):
     found = cluster_policy(egress=[{"action": action, "to": [{"namespaces": {}}], **part}])
     (rule,) = found.egress
     assert rule.action is becomes
-    assert isinstance(rule.peers[0], Invalid)
+    assert isinstance(rule.peers[0], InvalidPart)
     assert (len(rule.peers), rule.ports, len(found.problems)) == (1, None, 1)
 
 
@@ -462,18 +462,18 @@ def test_domain_names_are_peers_of_rules_that_accept(name):
     rule = {"to": [{"domainNames": [name]}]}
     assert the_rule({"action": "Accept", **rule}).peers == (DomainPeer((name.lower().removesuffix("."),)),)
     for action in ("Deny", "Pass"):
-        assert isinstance(the_rule({"action": action, **rule}).peers[0], Invalid)
+        assert isinstance(the_rule({"action": action, **rule}).peers[0], InvalidPart)
 
 
 @pytest.mark.parametrize(
     "name", ["*", "org", "*.org", "a.*.org", "https://a.org", "10.0.0.1", "a..org", "-a.org", "é.org"]
 )
 def test_what_is_no_domain_name_accepts_nothing(name):
-    assert isinstance(the_rule({"action": "Accept", "to": [{"domainNames": [name]}]}).peers[0], Invalid)
+    assert isinstance(the_rule({"action": "Accept", "to": [{"domainNames": [name]}]}).peers[0], InvalidPart)
 
 
 def test_nodes_are_no_peers_of_ingress():
-    assert isinstance(the_rule({"action": "Accept", "from": [{"nodes": {}}]}, "ingress").peers[0], Invalid)
+    assert isinstance(the_rule({"action": "Accept", "from": [{"nodes": {}}]}, "ingress").peers[0], InvalidPart)
 
 
 @pytest.mark.parametrize(
@@ -495,8 +495,8 @@ def test_cluster_policy_with_an_invalid_tier_or_priority_only_denies(part):
     peers = [{"namespaces": {}}]
     found = cluster_policy(egress=[{"action": action, "to": peers} for action in ("Accept", "Deny", "Pass")], **part)
     assert (found.tier, found.priority, found.namespaces, found.pods) == (Tier.ADMIN, 0, EVERY, EVERY)
-    assert [rule.action for rule in found.egress] == [Action.ACCEPT, Action.DENY, Action.DENY]
-    assert isinstance(found.egress[0].peers[0], Invalid)
+    assert [rule.action for rule in found.egress] == [TierAction.ACCEPT, TierAction.DENY, TierAction.DENY]
+    assert isinstance(found.egress[0].peers[0], InvalidPart)
     assert len(found.problems) == 1
 
 
@@ -510,7 +510,7 @@ def test_cluster_policy_that_is_nonsense_denies_everything(spec):
             "spec": spec,
         }
     )
-    assert [rule.action for rule in (*found.ingress, *found.egress)] == [Action.DENY, Action.DENY]
+    assert [rule.action for rule in (*found.ingress, *found.egress)] == [TierAction.DENY, TierAction.DENY]
 
 
 # Everything

@@ -23,13 +23,13 @@ from weave.npc.explain.reachability import (
     table_text,
 )
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import GroupKind, PortGroup, group_ends, group_ports, mentions_of
+from weave.npc.policy.groups import GroupKind, PortGroup, group_endpoints, group_ports, mentions_of
 from weave.npc.policy.manifests import gather, parse
-from weave.npc.policy.matching import PodConnection, Policies, end_of
+from weave.npc.policy.matching import PodConnection, Policies, endpoint_of
 from weave.npc.policy.matrix import Matrix
 from weave.npc.policy.model import (
     BlockPeer,
-    Cluster,
+    ClusterSnapshot,
     ContainerPort,
     Direction,
     Key,
@@ -53,8 +53,8 @@ PORTS = [ICMP, *((one, port) for one in Protocol for port in (1, 9, 53, 80, 81, 
 def end(cluster, group, index, family):
     """One member of a group as an end."""
     if group.kind is not GroupKind.PODS:
-        return group.end
-    return end_of(cluster.pods[Key(*group.members[index].split("/"))], family)
+        return group.endpoint
+    return endpoint_of(cluster.pods[Key(*group.members[index].split("/"))], family)
 
 
 @pytest.mark.slow
@@ -79,14 +79,16 @@ def test_matrix_is_the_evaluator(world):
 def test_every_pod_is_in_one_group_of_pods_that_policy_treats_alike(world):
     cluster = read(world)
     (family,) = families_of(cluster)
-    groups = [group for group in group_ends(cluster, mentions_of([cluster]), family) if group.kind is GroupKind.PODS]
+    groups = [
+        group for group in group_endpoints(cluster, mentions_of([cluster]), family) if group.kind is GroupKind.PODS
+    ]
     assert sorted(name for group in groups for name in group.members) == sorted(map(str, cluster.pods))
     policies = Policies(cluster)
     for group in groups:
         first, *others = (cluster.pods[Key(*name.split("/"))] for name in group.members)
         for other in others:
             for direction in Direction:
-                assert policies.governing(first, direction) == policies.governing(other, direction)
+                assert policies.selecting_policies(first, direction) == policies.selecting_policies(other, direction)
 
 
 @pytest.mark.slow
@@ -107,7 +109,7 @@ def pods(*names, **labels):
     return [Pod("x", name, labels, (ip_address(f"10.0.0.{index + 1}"),)) for index, name in enumerate(names)]
 
 
-def small(*policies, names=("a", "b")) -> Cluster:
+def small(*policies, names=("a", "b")) -> ClusterSnapshot:
     return gather([Namespace("x", {}), *pods(*names), *policies])
 
 
@@ -178,7 +180,7 @@ def test_blocks_cut_the_address_space():
         ),
         None,
     )
-    groups = group_ends(
+    groups = group_endpoints(
         small(NetworkPolicy("x", "p", EVERY, (rule,), None)),
         mentions_of([small(NetworkPolicy("x", "p", EVERY, (rule,), None))]),
         4,
@@ -222,7 +224,7 @@ def test_named_port_is_resolved_for_each_pod():
 @given(clusters())
 def test_matrix_agrees_with_the_evaluator_on_hosts_services_and_icmp(cluster):
     policies, mentions = Policies(cluster), mentions_of([cluster])
-    matrix = Matrix(policies, group_ends(cluster, mentions, 4), group_ports(cluster, mentions))
+    matrix = Matrix(policies, group_endpoints(cluster, mentions, 4), group_ports(cluster, mentions))
     for ports, reachable in zip(matrix.ports, matrix.reachable, strict=True):
         port = ports.ranges[0][0] if ports.ranges else 0
         for (row, source), (column, destination) in product(enumerate(matrix.groups), repeat=2):
@@ -233,7 +235,7 @@ def test_matrix_agrees_with_the_evaluator_on_hosts_services_and_icmp(cluster):
                 and other.address
                 and row != column
                 and not (
-                    policies.end(other.address).pod != other.pod
+                    policies.endpoint(other.address).pod != other.pod
                     or (destination.kind is GroupKind.ADDRESSES and policies.nodes_at(other.address))
                 )
             ):

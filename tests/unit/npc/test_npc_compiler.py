@@ -14,7 +14,7 @@ from weave.addresses import IPAddress
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.matching import PodConnection, Policies
 from weave.npc.policy.model import (
-    Cluster,
+    ClusterSnapshot,
     Direction,
     Key,
     NamedPort,
@@ -35,21 +35,21 @@ from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import full_text
 
 
-def everything_local(cluster: Cluster) -> LocalPods:
+def everything_local(cluster: ClusterSnapshot) -> LocalPods:
     return LocalPods({key: pod.addresses for key, pod in cluster.pods.items()})
 
 
-def compiled(cluster: Cluster) -> PolicyRuleset:
+def compiled(cluster: ClusterSnapshot) -> PolicyRuleset:
     return Compiler().compile(cluster, everything_local(cluster))
 
 
-def ends(cluster: Cluster) -> list[IPAddress]:
+def ends(cluster: ClusterSnapshot) -> list[IPAddress]:
     found = [address for pod in cluster.pods.values() for address in pod.addresses]
     found += REMOTE if cluster.identity.name else ()
     return [*dict.fromkeys([*found, *OUTSIDE, *(one for node in cluster.nodes.values() for one in node.all_addresses)])]
 
 
-def packets(cluster: Cluster) -> Iterator[FirstPacket]:
+def packets(cluster: ClusterSnapshot) -> Iterator[FirstPacket]:
     for source in ends(cluster):
         for destination in ends(cluster):
             if source.version != destination.version:
@@ -64,7 +64,7 @@ def packets(cluster: Cluster) -> Iterator[FirstPacket]:
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(clusters() | joined_clusters())
-def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
+def test_rules_decide_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
     policies = Policies(cluster)
     hosts = {
         node: Compiler().compile(
@@ -74,7 +74,7 @@ def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
     }
     for packet in packets(cluster):
         connection = PodConnection(
-            policies.end(packet.source), policies.end(packet.destination), packet.protocol, packet.port
+            policies.endpoint(packet.source), policies.endpoint(packet.destination), packet.protocol, packet.port
         )
         server = connection.destination.pod
         if server is not None and any(node.name == server.node for node in policies.nodes_at(packet.source)):
@@ -86,7 +86,9 @@ def test_rules_decide_as_the_evaluator_does(cluster: Cluster) -> None:
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(clusters(), clusters(), joined_clusters())
-def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(one: Cluster, two: Cluster, three: Cluster) -> None:
+def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(
+    one: ClusterSnapshot, two: ClusterSnapshot, three: ClusterSnapshot
+) -> None:
     compiler = Compiler()
     for cluster in (
         one,
@@ -107,7 +109,7 @@ def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(one: Cluster, 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(clusters(), clusters())
-def test_applying_a_diff_yields_the_new_ruleset(old: Cluster, new: Cluster) -> None:
+def test_applying_a_diff_yields_the_new_ruleset(old: ClusterSnapshot, new: ClusterSnapshot) -> None:
     before, after = compiled(old), compiled(new)
     change = difference(before, after)
     assert difference(before, compiled(old)).empty
@@ -127,7 +129,7 @@ def test_applying_a_diff_yields_the_new_ruleset(old: Cluster, new: Cluster) -> N
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(clusters())
-def test_chains_come_after_those_they_jump_to(cluster: Cluster) -> None:
+def test_chains_come_after_those_they_jump_to(cluster: ClusterSnapshot) -> None:
     known: set[str] = set()
     for name, chain in compiled(cluster).chains.items():
         for rule in chain.rules:
@@ -140,7 +142,7 @@ def pod(name: str, address: IPAddress) -> Pod:
 
 
 def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
-    cluster = Cluster(
+    cluster = ClusterSnapshot(
         {Key("default", "a"): pod("a", OUTSIDE[0])},
         policies={Key("default", "deny"): NetworkPolicy("default", "deny", Selector(), (), None)},
     )
@@ -155,7 +157,7 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
 
 def test_a_pod_more_changes_elements_alone() -> None:
     all_peers = (PolicyRule(None, None),)
-    cluster = Cluster(
+    cluster = ClusterSnapshot(
         {Key("default", "a"): pod("a", OUTSIDE[0])},
         policies={Key("default", "open"): NetworkPolicy("default", "open", Selector(), all_peers, None)},
     )
@@ -169,7 +171,9 @@ def test_a_pod_more_changes_elements_alone() -> None:
 def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> None:
     key, compiler = Key("default", "a"), Compiler()
     chosen = make_selector([Requirement("app", Operator.IN, frozenset({"a"}))])
-    cluster = Cluster({key: pod("a", OUTSIDE[0])}, policies={key: NetworkPolicy("default", "a", chosen, (), None)})
+    cluster = ClusterSnapshot(
+        {key: pod("a", OUTSIDE[0])}, policies={key: NetworkPolicy("default", "a", chosen, (), None)}
+    )
     relabelled = replace(cluster, pods={key: replace(cluster.pods[key], labels={})})
     for step, address in (
         (cluster, OUTSIDE[0]),
@@ -204,13 +208,13 @@ def test_removed_objects_leave_no_cache_entries() -> None:
             name = f"job-{number}"
             chosen = make_selector([Requirement("app", Operator.IN, frozenset({name}))])
             rule = PolicyRule((PodPeer(None, chosen),), (NamedPort(Protocol.TCP, name),))
-            cluster = Cluster(
+            cluster = ClusterSnapshot(
                 {Key("default", name): pod(name, OUTSIDE[0])},
                 policies={Key("default", name): NetworkPolicy("default", name, Selector(), (rule,), None)},
             )
             compiler.compile(cluster, everything_local(cluster))
             compiler.compile(replace(cluster, pods={}), LocalPods())
-        compiler.compile(Cluster(), LocalPods())
+        compiler.compile(ClusterSnapshot(), LocalPods())
 
     churn(range(10))
     before = objects_of(compiler)
@@ -236,7 +240,7 @@ def test_untrusted_names_cannot_inject_nft_syntax() -> None:
         evil, evil, Selector(), (PolicyRule((PodPeer(None, Selector()),), (NamedPort(None, evil),)),), ()
     )
     shared = replace(own, name="other")
-    cluster = Cluster(
+    cluster = ClusterSnapshot(
         {Key(evil, "a"): Pod(evil, "a", {evil: evil}, (OUTSIDE[0],))},
         policies={Key(evil, evil): own, Key(evil, "other"): shared},
     )
@@ -244,7 +248,7 @@ def test_untrusted_names_cannot_inject_nft_syntax() -> None:
 
 
 def test_denial_reason_names_the_isolating_policies() -> None:
-    cluster = Cluster(
+    cluster = ClusterSnapshot(
         {Key("default", "a"): pod("a", OUTSIDE[0])},
         policies={
             Key("default", name): NetworkPolicy("default", name, Selector(), (), None) for name in ("one", "two")

@@ -10,7 +10,7 @@ from weave.labels import POD_NAME, POD_NAMESPACE
 from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, RouterEndpoint, read_endpoints
 from weave.npc.placement import Mode, Placement
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
-from weave.npc.policy.model import Cluster, ContainerPort, Key, Namespace, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Key, Namespace, Pod, Protocol
 from weave.npc.ruleset.compiler import LocalPods
 
 ONE, TWO, THREE = (ip_address(f"10.32.0.{number}") for number in (1, 2, 3))
@@ -44,14 +44,14 @@ def raw(**changes: object) -> dict[str, object]:
 
 
 def test_a_pod_has_the_addresses_of_its_endpoints() -> None:
-    cluster = Cluster({WEB: Pod("x", "web", {}, ())}, SPACES)
+    cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
     placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD)])
     assert placed.local == LocalPods({WEB: (ONE,)})
     assert placed.cluster.pods[WEB].addresses == (ONE,)
 
 
 def test_moved_pod_keeps_its_new_address_while_the_old_sandbox_exists() -> None:
-    cluster = Cluster({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
+    cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
     placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD)])
     assert placed.cluster.pods[WEB].addresses == (ONE, TWO)
     assert placed.local == LocalPods({WEB: (ONE,)})
@@ -59,19 +59,19 @@ def test_moved_pod_keeps_its_new_address_while_the_old_sandbox_exists() -> None:
 
 @pytest.mark.parametrize("labels", [{}, {POD_NAMESPACE: "x", POD_NAME: "other"}])
 def test_router_overrides_a_stale_address_from_the_source(labels: dict[str, str]) -> None:
-    cluster = Cluster({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
+    cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
     placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD), endpoint("d", TWO, **labels)])
     assert placed.cluster.pods[WEB].addresses == (ONE,)
 
 
 def test_unreported_pod_is_not_admitted() -> None:
-    placed = Placement(Mode.KUBERNETES).place(Cluster(), [endpoint("c", ONE, **OF_POD), endpoint("plain", TWO)])
+    placed = Placement(Mode.KUBERNETES).place(ClusterSnapshot(), [endpoint("c", ONE, **OF_POD), endpoint("plain", TWO)])
     assert placed.local == LocalPods(other_addresses=frozenset({TWO}))
     assert placed.pending == {WEB}
 
 
 def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
-    placement, reported = Placement(Mode.KUBERNETES), Cluster({WEB: Pod("x", "web", {}, ())}, SPACES)
+    placement, reported = Placement(Mode.KUBERNETES), ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
     for cluster, pods, pending in (
         (replace(reported, namespaces={}), {}, {WEB}),
         (reported, {WEB: (ONE,)}, set()),
@@ -82,14 +82,14 @@ def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
 
 
 def test_remote_pods_come_from_the_source() -> None:
-    cluster = Cluster({WEB: Pod("x", "web", {}, (TWO,))})
+    cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))})
     placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, is_local=False, **OF_POD)])
     assert placed.cluster.pods is cluster.pods
     assert placed.local == LocalPods()
 
 
 def test_pods_of_other_hosts_have_the_addresses_of_their_second_interface_too() -> None:
-    cluster = Cluster({WEB: Pod("x", "web", {}, (TWO,))})
+    cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))})
     second = replace(endpoint("c", THREE, is_local=False, **OF_POD), is_secondary=True)
     placement = Placement(Mode.KUBERNETES)
     placed = placement.place(cluster, [second, replace(second, labels={POD_NAMESPACE: "x", POD_NAME: "other"})])
@@ -99,7 +99,9 @@ def test_pods_of_other_hosts_have_the_addresses_of_their_second_interface_too() 
 
 
 def test_containers_count_as_pods_without_kubernetes() -> None:
-    cluster = Cluster({Key("default", "c"): Pod("default", "c", {}, (), (ContainerPort("web", 80, Protocol.TCP),))})
+    cluster = ClusterSnapshot(
+        {Key("default", "c"): Pod("default", "c", {}, (), (ContainerPort("web", 80, Protocol.TCP),))}
+    )
     placed = Placement(Mode.CONTAINERS).place(
         cluster,
         [
@@ -121,7 +123,7 @@ def test_containers_count_as_pods_without_kubernetes() -> None:
 
 def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None:
     placed = Placement(Mode.CONTAINERS).place(
-        Cluster(),
+        ClusterSnapshot(),
         [endpoint("blue", ONE, app="web"), elsewhere("blue", TWO, "h2", role="admin"), elsewhere("far", THREE, "h2")],
     )
     assert {str(key): (pod.labels, pod.addresses) for key, pod in placed.cluster.pods.items()} == {
@@ -134,7 +136,7 @@ def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None
 
 def test_duplicate_nicknames_and_container_names_stay_unique() -> None:
     placed = Placement(Mode.CONTAINERS).place(
-        Cluster(),
+        ClusterSnapshot(),
         [
             elsewhere("blue", ONE, "h2", "p2"),
             elsewhere("blue", TWO, "h2", "p3"),
@@ -157,7 +159,7 @@ def test_long_names_are_shortened_and_stay_unique() -> None:
         elsewhere(f"{long}1", "10.32.0.4", "h2"),
         elsewhere(f"{long}2", "10.32.0.5", "h2"),
     ]
-    first, again = (Placement(Mode.CONTAINERS).place(Cluster(), containers).cluster.pods for _ in range(2))
+    first, again = (Placement(Mode.CONTAINERS).place(ClusterSnapshot(), containers).cluster.pods for _ in range(2))
     assert first == again
     assert len(first) == len(containers)
     assert all(
@@ -169,14 +171,14 @@ def test_long_names_are_shortened_and_stay_unique() -> None:
 
 def test_manifests_name_the_ports_of_all_containers_of_a_name() -> None:
     ports = (ContainerPort("web", 80, Protocol.TCP),)
-    cluster = Cluster({Key("default", "blue"): Pod("default", "blue", {}, (), ports)})
+    cluster = ClusterSnapshot({Key("default", "blue"): Pod("default", "blue", {}, (), ports)})
     placed = Placement(Mode.CONTAINERS).place(cluster, [elsewhere("blue", ONE, "h2"), elsewhere("blue", TWO, "h3")])
     assert {key.name: pod.ports for key, pod in placed.cluster.pods.items()} == {"blue@h2": ports, "blue@h3": ports}
 
 
 @pytest.mark.parametrize("mode", Mode)
 def test_what_did_not_change_is_the_same_object(mode: Mode) -> None:
-    placement, cluster = Placement(mode), Cluster({WEB: Pod("x", "web", {}, ())}, SPACES)
+    placement, cluster = Placement(mode), ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
     first = placement.place(cluster, [endpoint("c", ONE, **OF_POD)])
     second = placement.place(cluster, [endpoint("c", ONE, **OF_POD)])
     assert second.cluster.pods[WEB] is first.cluster.pods[WEB]

@@ -234,9 +234,9 @@ def test_a_directory_that_is_away_changes_nothing(tmp_path: Path) -> None:
 
 def test_a_cluster_is_synced_once_every_kind_is() -> None:
     progress = KindProgress({kind.plural for kind in KINDS})
-    reported = [change for kind in KINDS for change in progress.translate(kind, [reflector.Synced()])]
+    reported = [change for kind in KINDS for change in progress.translate(kind, [reflector.InitialListDone()])]
     assert reported == [SourceSynced()]
-    assert progress.translate(KINDS[0], [reflector.Synced()]) == []
+    assert progress.translate(KINDS[0], [reflector.InitialListDone()]) == []
 
 
 def test_items_of_a_list_become_whole_manifests() -> None:
@@ -250,31 +250,33 @@ def test_items_of_a_list_become_whole_manifests() -> None:
 
 def test_source_is_unhealthy_while_any_watch_fails() -> None:
     progress = KindProgress(set())
-    [bad] = progress.translate(resource.PODS, [reflector.State(is_healthy=False, message="refused")])
+    [bad] = progress.translate(resource.PODS, [reflector.WatchHealth(is_healthy=False, message="refused")])
     assert bad == SourceState(is_healthy=False, message="pods: refused")
-    [still] = progress.translate(resource.NODES, [reflector.State(is_healthy=True, message="fine")])
+    [still] = progress.translate(resource.NODES, [reflector.WatchHealth(is_healthy=True, message="fine")])
     assert not still.is_healthy  # type: ignore[union-attr]
-    [good] = progress.translate(resource.PODS, [reflector.State(is_healthy=True, message="fine")])
+    [good] = progress.translate(resource.PODS, [reflector.WatchHealth(is_healthy=True, message="fine")])
     assert good.is_healthy  # type: ignore[union-attr]
 
 
 def test_an_old_rbac_role_without_services_does_not_block_the_sync() -> None:
     progress = KindProgress({resource.SERVICES.plural})
-    forbidden = reflector.State(is_healthy=False, message="403", is_forbidden=True)
+    forbidden = reflector.WatchHealth(is_healthy=False, message="403", is_forbidden=True)
     state, synced = progress.translate(resource.SERVICES, [forbidden])
     assert isinstance(state, SourceState)
     assert (state.is_healthy, state.knows_services, synced) == (True, False, SourceSynced())
-    assert progress.translate(resource.SERVICES, [reflector.State(is_healthy=True, message="fine")]) == [
+    assert progress.translate(resource.SERVICES, [reflector.WatchHealth(is_healthy=True, message="fine")]) == [
         SourceState(is_healthy=True, message="watching the API server")
     ]
 
 
 def test_missing_crd_is_reported_but_healthy() -> None:
     progress = KindProgress(set())
-    absent = reflector.State(is_healthy=True, message="clusternetworkpolicies are not installed", is_absent=True)
+    absent = reflector.WatchHealth(is_healthy=True, message="clusternetworkpolicies are not installed", is_absent=True)
     [reported] = progress.translate(resource.CLUSTER_NETWORK_POLICIES, [absent])
     assert reported == SourceState(
         is_healthy=True, message="watching the API server; clusternetworkpolicies are not installed"
     )
-    [later] = progress.translate(resource.CLUSTER_NETWORK_POLICIES, [reflector.State(is_healthy=True, message="fine")])
+    [later] = progress.translate(
+        resource.CLUSTER_NETWORK_POLICIES, [reflector.WatchHealth(is_healthy=True, message="fine")]
+    )
     assert later == SourceState(is_healthy=True, message="watching the API server")

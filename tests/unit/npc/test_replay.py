@@ -16,7 +16,7 @@ from weave.npc.explain.replay import Replay, ReplayedFlow, refused_by_change, re
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import gather, parse
 from weave.npc.policy.matching import PodConnection, Policies
-from weave.npc.policy.model import Cluster, Key, NetworkPolicy, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, Key, NetworkPolicy, Pod, Protocol
 from weave.npc.policy.selectors import EVERYTHING
 
 NAMES = ("a", "b", "c", "db", "web-6d5f7c9b8-x2x4z")
@@ -42,7 +42,7 @@ def policy(name: str, app: str, **spec: object) -> object:
     )
 
 
-def cluster(*policies: object) -> Cluster:
+def cluster(*policies: object) -> ClusterSnapshot:
     return gather([*PODS.values(), *policies])
 
 
@@ -54,7 +54,7 @@ def client(name: str, family: int = 4) -> Mapping[str, str]:
 
 
 def cuts(found: Replay) -> list[tuple[str, int]]:
-    return [(one.source, one.connections) for one in found.cuts]
+    return [(one.source, one.connections) for one in found.newly_denied]
 
 
 def test_replay_lists_only_recorded_flows_as_cut() -> None:
@@ -83,7 +83,7 @@ def test_replay_lists_only_recorded_flows_as_cut() -> None:
     ids=["in use", "never used", "only tried", "denied before the change"],
 )
 def test_a_change_is_to_blame_for_connections_that_were_in_use(
-    before: Cluster, record: list[FlowReport], found: list[str]
+    before: ClusterSnapshot, record: list[FlowReport], found: list[str]
 ) -> None:
     denied = [flow(client("a"), DB, verdict="denied")]
     assert [one["From"]["Name"] for one in refused_by_change(before, record, denied, OWNERS)] == found
@@ -111,10 +111,10 @@ def test_connections_that_would_get_http_rules_are_named() -> None:
     )
     flows = [flow(client("a"), DB, connections=3)]
     found = replay(CLUSTER, limited, flows, OWNERS)
-    assert not found.cuts
-    assert [(one.source, one.policies) for one in found.limits] == [("shop/a", ("shop/cilium:read",))]
+    assert not found.newly_denied
+    assert [(one.source, one.policies) for one in found.newly_restricted] == [("shop/a", ("shop/cilium:read",))]
     assert "would pass only some HTTP requests of:\n" in replay_text(found)
-    assert not replay(limited, limited, flows, OWNERS).limits
+    assert not replay(limited, limited, flows, OWNERS).newly_restricted
 
 
 def test_a_change_that_denies_no_flow_is_reported_as_such() -> None:
@@ -133,16 +133,16 @@ def test_both_families_of_a_pair_are_one_line() -> None:
 
 def test_what_is_denied_already_is_not_cut_but_may_be_opened() -> None:
     flows = [flow(client("a"), DB), flow(client("b"), DB, verdict="denied")]
-    assert replay(SHUT, SHUT, flows, OWNERS).cuts == []
+    assert replay(SHUT, SHUT, flows, OWNERS).newly_denied == []
     found = replay(SHUT, CLUSTER, flows, OWNERS)
-    assert ([one.source for one in found.opens], found.cuts) == (["shop/b"], [])
+    assert ([one.source for one in found.newly_allowed], found.newly_denied) == (["shop/b"], [])
 
 
 def test_the_new_policy_is_named_and_not_those_that_isolated_the_pod_before() -> None:
     opened = policy("from-a", "db", ingress=[{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}]}])
     changed = policy("from-a", "db", ingress=[{"from": [{"podSelector": {"matchLabels": {"app": "b"}}}]}])
     shut = policy("shut", "db")
-    [found] = replay(cluster(opened, shut), cluster(changed, shut), [flow(client("a"), DB)], OWNERS).cuts
+    [found] = replay(cluster(opened, shut), cluster(changed, shut), [flow(client("a"), DB)], OWNERS).newly_denied
     assert found.policies == ("shop/from-a",)
 
 
@@ -168,13 +168,13 @@ def test_deleted_pod_is_evaluated_as_its_replacement(name: str, expected: list[t
     flows = [flow(end("10.0.0.3", name, "gone", "h1"), DB)]  # another pod has its address now
     only_c = cluster(policy("only-c", "db", ingress=[{"from": [{"podSelector": {"matchLabels": {"app": "c"}}}]}]))
     found = replay(CLUSTER, only_c, flows, OWNERS)
-    assert (cuts(found), len(found.gone)) == (expected, not expected)
+    assert (cuts(found), len(found.unresolved_flows)) == (expected, not expected)
 
 
 def test_deleted_container_is_evaluated_by_its_dns_name() -> None:
     present = {**client("a"), "Name": "client"}
     flows = [flow(end("10.0.0.3", "client", "gone"), DB), flow(present, DB, 81)]  # type: ignore[arg-type]
-    assert len(replay(CLUSTER, SHUT, flows, OWNERS).cuts) == 2
+    assert len(replay(CLUSTER, SHUT, flows, OWNERS).newly_denied) == 2
 
 
 def test_host_always_reaches_its_local_pods() -> None:
@@ -185,7 +185,7 @@ def test_host_always_reaches_its_local_pods() -> None:
 @pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(clusters(), st.data())
-def test_replay_cuts_what_only_the_new_policies_deny(before: Cluster, data: st.DataObject) -> None:
+def test_replay_cuts_what_only_the_new_policies_deny(before: ClusterSnapshot, data: st.DataObject) -> None:
     addresses = st.sampled_from([str(one) for pod in before.pods.values() for one in pod.addresses])
     talks = data.draw(st.sets(st.tuples(addresses, addresses, st.sampled_from(("tcp", "udp")), st.just(80))))
     shut = {Key(name, "shut"): NetworkPolicy(name, "shut", EVERYTHING, (), None) for name in NAMESPACES}
@@ -193,7 +193,9 @@ def test_replay_cuts_what_only_the_new_policies_deny(before: Cluster, data: st.D
     found = replay(before, after, flows_between(before, talks), owners_of(before))
     old = Policies(before)
     connections = [
-        PodConnection(old.end(ip_address(source)), old.end(ip_address(destination)), Protocol(protocol.upper()), port)
+        PodConnection(
+            old.endpoint(ip_address(source)), old.endpoint(ip_address(destination)), Protocol(protocol.upper()), port
+        )
         for source, destination, protocol, port in talks
     ]
     expected = {
@@ -206,5 +208,5 @@ def test_replay_cuts_what_only_the_new_policies_deny(before: Cluster, data: st.D
     }
     assert {
         (one.source.partition("/")[2], one.destination.partition("/")[2], Protocol(one.protocol.upper()))
-        for one in found.cuts
+        for one in found.newly_denied
     } == expected

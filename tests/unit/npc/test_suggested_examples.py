@@ -11,12 +11,12 @@ import yaml
 
 from tests.unit.npc.flows import flows_between, owners_of
 from tests.unit.npc.test_examples import CLAIM, FOLDER
-from weave.npc.explain.ends import parse_port
+from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.replay import replay, with_policies
 from weave.npc.explain.suggestion import suggest
 from weave.npc.explain.suggestion_yaml import suggestion_yaml
 from weave.npc.policy.manifests import gather, with_implied_namespaces
-from weave.npc.policy.model import Cluster, Pod
+from weave.npc.policy.model import ClusterSnapshot, Pod
 from weave.npc.source.files import read_objects
 
 Talk = tuple[str, str, str, int]
@@ -29,13 +29,13 @@ COMPOSED = [
 ]
 
 
-def read(text: str) -> Cluster:
+def read(text: str) -> ClusterSnapshot:
     return with_implied_namespaces(
         gather([one.value for one in read_objects(text.encode(), is_json=False).objects.values()])
     )
 
 
-def composed(path: Path, *, is_labelled: bool) -> tuple[Cluster, set[Talk]]:
+def composed(path: Path, *, is_labelled: bool) -> tuple[ClusterSnapshot, set[Talk]]:
     """Return the containers of a compose file on two hosts, and which of them talk.
 
     The command of a service names those that it uses. In the examples, all use the web server.
@@ -89,16 +89,16 @@ def allowed() -> Iterator[tuple[str, set[Talk]]]:
             )
 
 
-def world() -> Cluster:
+def world() -> ClusterSnapshot:
     return read((FOLDER / "world.yaml").read_text(encoding="utf-8"))
 
 
-def cuts(cluster: Cluster, talks: set[Talk]) -> object:
+def cuts(cluster: ClusterSnapshot, talks: set[Talk]) -> object:
     flows, owners = flows_between(cluster, talks), owners_of(cluster)
     suggested = suggest(cluster, flows, owners)
     found = replay(cluster, with_policies(cluster, read(suggestion_yaml(suggested, "8d"))), flows, owners)
-    assert (bool(suggested.policies), found.judged) == (True, len(talks))
-    return found.cuts
+    assert (bool(suggested.policies), found.evaluated_count) == (True, len(talks))
+    return found.newly_denied
 
 
 @pytest.mark.parametrize("is_labelled", [True, False], ids=["labels", "no labels"])

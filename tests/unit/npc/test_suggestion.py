@@ -18,13 +18,13 @@ from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import NAME_LABEL, gather, parse
 from weave.npc.policy.matching import PodConnection, Policies
-from weave.npc.policy.model import DNS_PORT, Cluster, Key, Namespace, Pod, Protocol
+from weave.npc.policy.model import DNS_PORT, ClusterSnapshot, Key, Namespace, Pod, Protocol
 from weave.npc.policy.requests import NOT_HTTP, HttpRequest
 from weave.npc.policy.selectors import selects
 from weave.npc.source.files import read_objects
 
 
-def applied(cluster: Cluster, found: Suggestion) -> Cluster:
+def applied(cluster: ClusterSnapshot, found: Suggestion) -> ClusterSnapshot:
     """Return a cluster with the suggested policies, as they are read from YAML."""
     contents = read_objects(suggestion_yaml(found, "1h").encode(), is_json=False)
     policies = gather([one.value for one in contents.objects.values()])
@@ -35,10 +35,10 @@ def applied(cluster: Cluster, found: Suggestion) -> Cluster:
 
 
 @st.composite
-def records(draw: st.DrawFn) -> tuple[Cluster, set[tuple[str, str, str, int]]]:
+def records(draw: st.DrawFn) -> tuple[ClusterSnapshot, set[tuple[str, str, str, int]]]:
     """Generate pods without policies, and flows between them."""
     found = [draw(pods(number)) for number in range(1, draw(st.integers(1, 5)) + 1)]
-    cluster = Cluster(
+    cluster = ClusterSnapshot(
         {Key(pod.namespace, pod.name): pod for pod in found},
         {name: Namespace(name, {NAME_LABEL: name}) for name in NAMESPACES},
     )
@@ -52,23 +52,25 @@ def records(draw: st.DrawFn) -> tuple[Cluster, set[tuple[str, str, str, int]]]:
 @pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(records())
-def test_a_suggestion_allows_whatever_was_recorded(drawn: tuple[Cluster, set[tuple[str, str, str, int]]]) -> None:
+def test_a_suggestion_allows_whatever_was_recorded(
+    drawn: tuple[ClusterSnapshot, set[tuple[str, str, str, int]]],
+) -> None:
     cluster, talks = drawn
     flows, owners = flows_between(cluster, talks), owners_of(cluster)
     after = applied(cluster, suggest(cluster, flows, owners))
-    assert replay(cluster, after, flows, owners).cuts == []
+    assert replay(cluster, after, flows, owners).newly_denied == []
 
 
 @pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(records())
-def test_suggestion_denies_unrecorded_flows(drawn: tuple[Cluster, set[tuple[str, str, str, int]]]) -> None:
+def test_suggestion_denies_unrecorded_flows(drawn: tuple[ClusterSnapshot, set[tuple[str, str, str, int]]]) -> None:
     cluster, talks = drawn
     after = Policies(applied(cluster, suggest(cluster, flows_between(cluster, talks), owners_of(cluster))))
     workloads = Workloads(cluster)
 
     def pod_at(address: str) -> Pod | None:
-        return after.end(parse_address(address)).pod
+        return after.endpoint(parse_address(address)).pod
 
     def identity(address: str) -> object:
         pod = pod_at(address)
@@ -82,7 +84,7 @@ def test_suggestion_denies_unrecorded_flows(drawn: tuple[Cluster, set[tuple[str,
     busy = {one for source, destination, *_ in talked for one in (source, destination)}
     ends = [str(address) for pod in cluster.pods.values() for address in pod.addresses] + list(map(str, OUTSIDE))
     for source, destination, protocol, port in product(ends, ends, ("tcp", "udp"), PORTS):
-        one, other = (after.end(parse_address(word)) for word in (source, destination))
+        one, other = (after.endpoint(parse_address(word)) for word in (source, destination))
         if not (one.pod or other.pod) or one.pod == other.pod:
             continue
         is_governed = any(end.pod and identity(word) in busy for end, word in ((one, source), (other, destination)))
@@ -94,13 +96,14 @@ def test_suggestion_denies_unrecorded_flows(drawn: tuple[Cluster, set[tuple[str,
 @seed(48)
 @settings(max_examples=60, deadline=None)
 @given(clusters(), st.data())
-def test_a_suggestion_opens_only_what_was_requested(cluster: Cluster, data: st.DataObject) -> None:
+def test_a_suggestion_opens_only_what_was_requested(cluster: ClusterSnapshot, data: st.DataObject) -> None:
     cluster = replace(
         cluster, namespaces={name: Namespace(name, {NAME_LABEL: name, "ns": name}) for name in NAMESPACES}
     )
     before, workloads = Policies(cluster), Workloads(cluster)
     ends = [
-        before.end(address) for address in (*OUTSIDE, *(one for pod in cluster.pods.values() for one in pod.addresses))
+        before.endpoint(address)
+        for address in (*OUTSIDE, *(one for pod in cluster.pods.values() for one in pod.addresses))
     ]
     possible = [
         PodConnection(one, other, Protocol.TCP, port)
@@ -135,7 +138,9 @@ labels = st.dictionaries(
 @settings(deadline=None)
 @given(st.lists(labels, min_size=1, max_size=6))
 def test_a_workload_is_selected_and_nothing_else(found: list[Mapping[str, str]]) -> None:
-    cluster = Cluster({Key("x", f"p{number}"): Pod("x", f"p{number}", own, ()) for number, own in enumerate(found)})
+    cluster = ClusterSnapshot(
+        {Key("x", f"p{number}"): Pod("x", f"p{number}", own, ()) for number, own in enumerate(found)}
+    )
     workloads = Workloads(cluster)
     for pod in cluster.pods.values():
         workload = workloads.of(pod)

@@ -16,8 +16,8 @@ from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.joined import listed_addresses
 from weave.npc.policy.matching import PodConnection, Policies
 from weave.npc.policy.model import (
-    Cluster,
     ClusterPeer,
+    ClusterSnapshot,
     JoinedEndpoint,
     Key,
     NetworkPolicy,
@@ -43,17 +43,17 @@ NO_APP = Selector((Requirement("app", Operator.DOES_NOT_EXIST),))
 
 def admitting(selector):
     policy = NetworkPolicy("default", "db", IS_DB, (PolicyRule((PodPeer(None, selector),), None),), None)
-    return Cluster(policies={Key("default", "db"): policy})
+    return ClusterSnapshot(policies={Key("default", "db"): policy})
 
 
 def allowed_pairs(cluster):
     policies = Policies(UnknownLabels().apply(Placement(Mode.CONTAINERS).place(cluster, ENDPOINTS).cluster))
     pairs = [(LOST, DB), (LOST, WEB), (WEB, LOST), (DB, WEB)]
-    return [pair for pair in pairs if evaluate(policies, PodConnection(*map(policies.end, pair))).allowed]
+    return [pair for pair in pairs if evaluate(policies, PodConnection(*map(policies.endpoint, pair))).allowed]
 
 
 def test_without_policies_nothing_is_denied():
-    assert len(allowed_pairs(Cluster())) == 4
+    assert len(allowed_pairs(ClusterSnapshot())) == 4
 
 
 @pytest.mark.parametrize("selector", [NOT_JOB, NO_APP, EVERYTHING])
@@ -62,13 +62,13 @@ def test_only_connections_that_could_depend_on_the_labels_are_denied(selector):
 
 
 def test_in_kubernetes_the_container_is_admitted_only_without_policies():
-    assert LOST in Placement(Mode.KUBERNETES).place(Cluster(), ENDPOINTS).local.other_addresses
+    assert LOST in Placement(Mode.KUBERNETES).place(ClusterSnapshot(), ENDPOINTS).local.other_addresses
     assert LOST not in Placement(Mode.KUBERNETES).place(admitting(NOT_JOB), ENDPOINTS).local.other_addresses
 
 
 @pytest.mark.parametrize("is_denied", [False, True])
 def test_other_clusters_neither_allow_the_container_nor_exempt_it_from_a_deny_rule(is_denied):
-    cluster = Cluster(joined_endpoints=(JoinedEndpoint("east", (LOST,), UNKNOWN),))
+    cluster = ClusterSnapshot(joined_endpoints=(JoinedEndpoint("east", (LOST,), UNKNOWN),))
     peer = ClusterPeer(EVERYTHING, PodPeer(EVERYTHING, IS_DB if is_denied else NOT_JOB), is_denied)
     assert listed_addresses(peer, cluster) == frozenset()
 
@@ -86,7 +86,7 @@ def test_losing_labels_never_allows_a_denied_connection(cluster, data):
     known, unknown = Policies(cluster), Policies(UnknownLabels().apply(replace(cluster, pods=pods)))
 
     def allows(policies, packet):
-        ends = policies.end(packet.source), policies.end(packet.destination)
+        ends = policies.endpoint(packet.source), policies.endpoint(packet.destination)
         return evaluate(policies, PodConnection(*ends, packet.protocol, packet.port)).allowed
 
     assert not [packet for packet in packets(cluster) if allows(unknown, packet) and not allows(known, packet)]

@@ -22,7 +22,8 @@ async def _owned(call: ApiCall) -> ApiReply:
     return ApiReply(
         value={
             "owned": [
-                {"containerid": ident, "addrs": [str(address) for address in addresses]} for ident, addresses in owned
+                {"containerid": owner_id, "addrs": [str(address) for address in addresses]}
+                for owner_id, addresses in owned
             ]
         }
     )
@@ -30,10 +31,10 @@ async def _owned(call: ApiCall) -> ApiReply:
 
 async def _lookup(call: ApiCall) -> ApiReply:
     subnet = call.path_network() if "address" in call.path else None
-    found = call.components.address_manager.ipam.lookup(call.path["ident"], subnet)
-    if not found:
+    addresses = call.components.address_manager.ipam.lookup(call.path["ident"], subnet)
+    if not addresses:
         raise NotFound(f"{call.path['ident']} holds no address" + (f" in {subnet}" if subnet else ""))
-    return _addresses_reply(found)
+    return _addresses_reply(addresses)
 
 
 async def _allocate(call: ApiCall) -> ApiReply:
@@ -79,7 +80,7 @@ OPERATIONS = (
         fields=(LEGACY,),
         subject="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "POST",
@@ -90,7 +91,7 @@ OPERATIONS = (
         fields=(LEGACY,),
         subject="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "PUT",
@@ -101,7 +102,7 @@ OPERATIONS = (
         fields=(LEGACY,),
         subject="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation("DELETE", _BY_IDENT, "Release all addresses of one owner", _release, "nothing", subject="addresses"),
     Operation("DELETE", "/ip/{ident}/{address}", "Release one address", _release, "nothing", subject="addresses"),
@@ -113,7 +114,7 @@ OPERATIONS = (
         "nothing",
         subject="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "GET", "/ipinfo/defaultsubnet", "Get the default subnet", _default_subnet, "the subnet", subject="addresses"

@@ -7,7 +7,7 @@ from pathlib import Path
 import trio
 
 from weave.api.address_request import DEFAULT_REQUEST, parse_address_requests
-from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec, ExtraAttachment
+from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec, SecondaryAttachment
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldShape, Operation
@@ -128,53 +128,58 @@ async def _attachments(call: ApiCall) -> ApiReply:
 
 async def _attachments_of(call: ApiCall) -> ApiReply:
     container = call.path["container"]
-    found = [
-        _attachment_value(item) for item in call.components.containers.attachments() if item.container == container
+    attachments = [
+        _attachment_value(attachment)
+        for attachment in call.components.containers.attachments()
+        if attachment.container == container
     ]
-    if not found:
+    if not attachments:
         raise NotFound(f"{container} is not attached on this host; `weave ps` lists the attached containers")
-    return ApiReply(value=found)
+    return ApiReply(value=attachments)
 
 
-async def _attach_extra(call: ApiCall) -> ApiReply:
+async def _attach_secondary(call: ApiCall) -> ApiReply:
     netns = _netns(call.text("netns"), call.number("pid"))
     return ApiReply(
-        value=_extra_value(await call.components.secondary_interfaces.attach(call.path["container"], netns, call.body))
+        value=_secondary_value(
+            await call.components.secondary_interfaces.attach(call.path["container"], netns, call.body)
+        )
     )
 
 
 async def _list_secondary_interfaces(call: ApiCall) -> ApiReply:
-    return ApiReply(value=[_extra_value(extra) for extra in call.components.secondary_interfaces.attachments()])
+    return ApiReply(value=[_secondary_value(extra) for extra in call.components.secondary_interfaces.attachments()])
 
 
-def _extra_value(extra: ExtraAttachment) -> dict[str, object]:
+def _secondary_value(attachment: SecondaryAttachment) -> dict[str, object]:
     return {
-        "container": extra.container,
-        "interface": extra.interface,
-        "network": extra.network,
-        "mac": extra.mac,
-        "addresses": list(extra.addresses),
-        "pod": extra.pod,
+        "container": attachment.container,
+        "interface": attachment.interface,
+        "network": attachment.network,
+        "mac": attachment.mac,
+        "addresses": list(attachment.addresses),
+        "pod": attachment.pod,
     }
 
 
 async def _endpoints(call: ApiCall) -> ApiReply:
-    after, joined_after = call.number("after"), call.number("joined_after")
-    found: tuple[int, Sequence[EndpointReport]] | None = None
+    after = call.number("after")
+    joined_after = call.number("joined_after")
+    snapshot: tuple[int, Sequence[EndpointReport]] | None = None
     with trio.move_on_after(WATCH_S) as waiting:
         async with trio.open_nursery() as nursery:
             if joined_after is not None:
                 nursery.start_soon(_cancel_on_joined_change, call, joined_after, waiting)
-            found = await call.control.endpoints(after)
+            snapshot = await call.control.endpoints(after)
             waiting.cancel()
-    generation, endpoints = found or await call.control.endpoints(None)
+    generation, endpoints = snapshot or await call.control.endpoints(None)
     hosts, is_complete = call.control.hosts()
     is_synced = call.control.is_synced()
     return ApiReply(
         value={
             **await _clusters_value(call, after, joined_after),
             "generation": generation,
-            "endpoints": [_endpoint_value(item) for item in endpoints],
+            "endpoints": [_endpoint_value(endpoint) for endpoint in endpoints],
             "hosts": [
                 {
                     "peer": host.peer,
@@ -284,7 +289,7 @@ OPERATIONS = (
         fields=_ATTACH_FIELDS,
         subject="containers",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "DELETE",
@@ -308,13 +313,13 @@ OPERATIONS = (
         "PUT",
         "/extra/{container}",
         "Add a secondary interface to a container",
-        _attach_extra,
+        _attach_secondary,
         "the interface",
         fields=_NETNS_FIELDS,
         subject="containers",
         takes_raw_body=True,
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "GET",
@@ -324,7 +329,7 @@ OPERATIONS = (
         f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
         subject="containers",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
         fields=(
             Field(
                 "after",
@@ -351,7 +356,7 @@ OPERATIONS = (
         _ADDRESSES_ANSWER,
         subject="containers",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
         fields=(
             _REQUESTS,
             Field("fqdn", FieldShape.TEXT, "Name to register with them.", "h1.weave.local."),
@@ -371,7 +376,7 @@ OPERATIONS = (
         "nothing",
         subject="containers",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
         fields=(Field("skipNAT", FieldShape.FLAG, "Do not masquerade.", example=False),),
     ),
     Operation(
@@ -401,7 +406,7 @@ OPERATIONS = (
         "the exit status, a line feed, and what the plugin prints",
         subject="containers",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
         takes_raw_body=True,
     ),
 )

@@ -80,7 +80,7 @@ OPERATIONS = (
         "its address",
         subject="names",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "GET",

@@ -4,7 +4,7 @@ from weave.api.errors import FeatureOff, NotFound
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldShape, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.text.check import render_check
-from weave.api.text.status import PARTS, part_of, render_overview, render_part
+from weave.api.text.status import PARTS, page_data, render_overview, render_status_page
 from weave.api.trace import render_trace
 
 
@@ -17,19 +17,20 @@ async def _overview(call: ApiCall) -> ApiReply:
     return ApiReply(render_overview(report), report, status=200 if call.control.ready else 503)
 
 
-async def _part(call: ApiCall) -> ApiReply:
+async def _status_page(call: ApiCall) -> ApiReply:
     name = call.path["part"]
     if name not in PARTS:
         raise NotFound(f"there is no status page {name!r}; choose one of {', '.join(PARTS)}")
     report = call.control.report()
-    value = part_of(report, name)
+    value = page_data(report, name)
     if value is None:
         raise FeatureOff(f"no status available: this router runs without {PARTS[name].service}")
-    return ApiReply(render_part(report, name), value, status=200 if call.control.ready else 503)
+    return ApiReply(render_status_page(report, name), value, status=200 if call.control.ready else 503)
 
 
 async def _trace(call: ApiCall) -> ApiReply:
-    source, destination = call.text("from"), call.text("to")
+    source = call.text("from")
+    destination = call.text("to")
     assert source is not None
     assert destination is not None
     trace = await call.components.diagnosis.trace(source, destination, call.text("port"))
@@ -37,8 +38,8 @@ async def _trace(call: ApiCall) -> ApiReply:
 
 
 async def _check(call: ApiCall) -> ApiReply:
-    found = await call.components.diagnosis.check(call.text("from"), call.text("to"), call.text("port"))
-    return ApiReply(render_check(found), found)
+    check_report = await call.components.diagnosis.check(call.text("from"), call.text("to"), call.text("port"))
+    return ApiReply(render_check(check_report), check_report)
 
 
 async def _bundle(call: ApiCall) -> ApiReply:
@@ -76,7 +77,7 @@ OPERATIONS = (
         "GET",
         "/status/{part}",
         "Get one status page",
-        _part,
+        _status_page,
         "the part as text, or as JSON; 503 with the same body until the router is ready",
         subject="status",
         is_public=True,
@@ -89,7 +90,7 @@ OPERATIONS = (
         "the path in both directions, as text or as JSON",
         subject="status",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
         fields=(
             Field("from", FieldShape.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
             Field("to", FieldShape.TEXT, _END, "web.weave.local", required=True),
@@ -104,7 +105,7 @@ OPERATIONS = (
         "findings, the most serious first, as text or as JSON",
         subject="status",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
         fields=(
             Field(
                 "from",
@@ -124,7 +125,7 @@ OPERATIONS = (
         "reports, logs, kernel state and versions, by host and name of the file",
         subject="status",
         deadline_s=WAIT_DEADLINE_S,
-        waits=True,
+        may_wait=True,
     ),
     Operation(
         "GET",

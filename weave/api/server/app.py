@@ -115,7 +115,7 @@ class _Resource:
             deadline_s = float(call.number("timeout") or deadline_s)
             with trio.fail_after(deadline_s):
                 reply = await (
-                    _until_disconnected(call, request.receive) if operation.waits else operation.handler(call)
+                    _until_disconnected(call, request.receive) if operation.may_wait else operation.handler(call)
                 )
         except Exception as exc:  # noqa: BLE001 - the boundary: every error but cancellation becomes a response
             return response_to(exc, deadline_s, operation.action)
@@ -146,23 +146,23 @@ def build_app(
     *,
     features: Sequence[Operation] = (),
     only_public: bool = False,
-    only: str = "",
+    only_path: str = "",
     is_loopback: bool = False,
 ) -> ASGIApp:
     """Build the ASGI application that serves the API operations and the web UI pages.
 
-    With `only_public`, serve only the operations that are allowed on the metrics port. With `only`, serve only the
+    With `only_public`, serve only the operations that are allowed on the metrics port. With `only_path`, serve only the
     operations at that path. With `is_loopback`, the operations check the `Host` header to prevent DNS rebinding. The
     pages check `Host` themselves, because they also accept a token.
     """
     operations = [
         operation
         for operation in all_operations(features)
-        if (operation.is_public or not only_public) and only in ("", operation.path)
+        if (operation.is_public or not only_public) and only_path in ("", operation.path)
     ]
     resources = {path: _Resource(control, statistics, methods) for path, methods in _by_path(operations).items()}
     routes = [Route(path, LocalOnly(resource) if is_loopback else resource) for path, resource in resources.items()]
-    router = Router([*routes, *pages], redirect_slashes=False, default=_nothing_here)
+    router = Router([*routes, *pages], redirect_slashes=False, default=_not_found)
 
     async def answer(scope: Scope, receive: Receive, send: Send, body: bytes) -> None:
         scope[_BODY] = body
@@ -179,7 +179,7 @@ def _by_path(operations: Iterable[Operation]) -> dict[str, dict[str, Operation]]
     return by_path
 
 
-async def _nothing_here(scope: Scope, receive: Receive, send: Send) -> None:
+async def _not_found(scope: Scope, receive: Receive, send: Send) -> None:
     """Return the error response for an unknown path."""
     response = refusal(404, "not-found", f"unknown path {scope['path'][:256]}; GET /openapi.json lists the paths")
     await response(scope, receive, send)

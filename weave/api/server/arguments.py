@@ -28,9 +28,9 @@ def read_path(parameters: Mapping[str, str]) -> dict[str, str]:
     return {name: _text(name, _decoded(name, value)) for name, value in parameters.items()}
 
 
-def _decoded(name: str, word: str) -> str:
+def _decoded(name: str, text: str) -> str:
     try:
-        return unquote(word, errors="strict")
+        return unquote(text, errors="strict")
     except UnicodeDecodeError as exc:
         raise LocalError(f"{name!r} in the URL path is invalid: {exc}") from exc
 
@@ -73,7 +73,7 @@ def _from_pairs(fields: Mapping[str, Field], encoded: bytes) -> dict[str, Value]
         elif name in given:
             raise LocalError(f"{name!r} is given twice")
         else:
-            given[name] = _from_word(field, text)
+            given[name] = _from_text(field, text)
     return given
 
 
@@ -84,7 +84,7 @@ def _pairs(encoded: bytes) -> list[tuple[str, str]]:
         raise LocalError(f"cannot parse the query string or form data: {exc}") from exc
 
 
-def _from_word(field: Field, text: str) -> Value:
+def _from_text(field: Field, text: str) -> Value:
     match field.shape:
         case FieldShape.FLAG:
             if text.lower() not in _FLAGS:
@@ -108,8 +108,8 @@ def _from_json(fields: Mapping[str, Field], body: bytes) -> dict[str, Value]:
     return {name: _from_value(_known(fields, name), value) for name, value in document.items() if value is not None}
 
 
-def _refuse_constant(word: str) -> NoReturn:
-    raise ValueError(f"{word} is not JSON")
+def _refuse_constant(text: str) -> NoReturn:
+    raise ValueError(f"{text} is not JSON")
 
 
 def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
@@ -127,8 +127,10 @@ def _from_value(field: Field, value: object) -> Value:
             return value
         case (FieldShape.NUMBER, int()) if not isinstance(value, bool):
             return _number(field, value)
-        case (FieldShape.TEXTS, list()) if len(value) <= MAX_FIELDS and all(isinstance(item, str) for item in value):
-            return tuple(_text(field.name, item) for item in value)
+        case (FieldShape.TEXTS, list()) if len(value) <= MAX_FIELDS and all(
+            isinstance(element, str) for element in value
+        ):
+            return tuple(_text(field.name, element) for element in value)
         case _:
             raise LocalError(f"{field.name!r} should be a {_JSON_WORDS[field.shape]}")
 

@@ -37,7 +37,7 @@ class BodyLimit:
         upload = _Upload()
         with trio.move_on_after(BODY_DEADLINE_S):
             await upload.read(receive)
-        if upload.is_gone:
+        if upload.is_disconnected:
             return
         response = self._refusal(upload)
         if response is not None:
@@ -53,7 +53,7 @@ class BodyLimit:
     def _refusal(self, upload: "_Upload") -> Response | None:
         if upload.cost > MAX_COST or len(upload.body) > MAX_BODY:
             return refusal(413, "too-large", f"body too large: a request may carry up to {MAX_BODY} bytes")
-        if not upload.is_whole:
+        if not upload.is_complete:
             return refusal(408, "too-slow", f"the body did not arrive within {BODY_DEADLINE_S:g} s")
         if self.active_requests >= MAX_REQUESTS:
             return refusal(503, "busy", f"too many concurrent requests ({self.active_requests}); try again")
@@ -67,8 +67,8 @@ class _Upload:
     body: bytearray = field(default_factory=bytearray)
     """The received body, truncated to `MAX_BODY` + 1 bytes."""
     cost: int = 0
-    is_whole: bool = False
-    is_gone: bool = False
+    is_complete: bool = False
+    is_disconnected: bool = False
     """The client disconnected before the body was complete."""
 
     async def read(self, receive: Receive) -> None:
@@ -76,12 +76,12 @@ class _Upload:
 
         Each chunk counts as its length plus `CHUNK_COST` bytes. Stop early if the total exceeds `MAX_COST`.
         """
-        while not self.is_whole and self.cost <= MAX_COST:
+        while not self.is_complete and self.cost <= MAX_COST:
             message = await receive()
             if message["type"] != "http.request":
-                self.is_gone = True
+                self.is_disconnected = True
                 return
             chunk = message.get("body", b"")
             self.cost += len(chunk) + CHUNK_COST
             self.body += chunk[: MAX_BODY + 1 - len(self.body)]
-            self.is_whole = not message.get("more_body", False)
+            self.is_complete = not message.get("more_body", False)

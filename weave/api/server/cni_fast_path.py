@@ -34,13 +34,13 @@ async def first_data(stream: trio.SocketStream) -> bytes:
     return b""
 
 
-def takes_fast_path(begun: bytes) -> bool:
-    """Return whether the first bytes of a connection (`begun`) start a request from a CNI executable."""
-    return _head_of(begun) is not None
+def takes_fast_path(initial_data: bytes) -> bool:
+    """Return whether the first bytes of a connection (`initial_data`) start a request from a CNI executable."""
+    return _head_of(initial_data) is not None
 
 
 async def serve_fast_path(
-    stream: trio.SocketStream, begun: bytes, answer: Answerer, *, is_busy: bool, is_ending: Callable[[], bool]
+    stream: trio.SocketStream, initial_data: bytes, answer: Answerer, *, is_busy: bool, is_ending: Callable[[], bool]
 ) -> int | None:
     """Read and answer a CNI request; return the HTTP status, or None if no response was sent.
 
@@ -49,7 +49,7 @@ async def serve_fast_path(
     """
     request = None
     with trio.move_on_after(REQUEST_DEADLINE_S):
-        request = await _read(stream, begun)
+        request = await _read(stream, initial_data)
     if request is None:
         return None
     plugin, body = request
@@ -68,15 +68,16 @@ async def serve_fast_path(
     return 200
 
 
-def _head_of(begun: bytes) -> re.Match[bytes] | None:
-    return _HEAD.match(begun, 0, MAX_HEAD)
+def _head_of(initial_data: bytes) -> re.Match[bytes] | None:
+    return _HEAD.match(initial_data, 0, MAX_HEAD)
 
 
-async def _read(stream: trio.SocketStream, begun: bytes) -> tuple[str, bytes | None] | None:
+async def _read(stream: trio.SocketStream, initial_data: bytes) -> tuple[str, bytes | None] | None:
     """Read a CNI request; return the plugin name and the body. Return None if the client disconnects."""
-    head = _head_of(begun)
+    head = _head_of(initial_data)
     assert head is not None, "the caller has checked `takes_fast_path`"
-    length, body = int(head[2]), bytearray(begun[head.end() :])
+    length = int(head[2])
+    body = bytearray(initial_data[head.end() :])
     if length > MAX_BODY:
         return head[1].decode(), None
     while len(body) < length:

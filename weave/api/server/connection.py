@@ -56,7 +56,7 @@ class BoundedStream:
         self._stream.socket.close()
 
 
-class Shared:
+class ServerState:
     """The application, the settings and the state that all connections of a server share."""
 
     def __init__(self, app: ASGIApp, log: logging.Logger, idle_deadline_s: float) -> None:
@@ -74,17 +74,17 @@ class Shared:
             scope.cancel()
 
 
-async def serve_connection(shared: Shared, stream: BoundedStream, begun: bytes = b"") -> None:
-    """Serve requests until either side closes the connection; `begun` holds the bytes already received."""
+async def serve_connection(server_state: ServerState, stream: BoundedStream, initial_data: bytes = b"") -> None:
+    """Serve requests until either side closes the connection; `initial_data` holds the bytes already received."""
     wire = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
-    if begun:  # to h11, empty data means that the client has closed the connection
-        wire.receive_data(begun)
+    if initial_data:  # to h11, empty data means that the client has closed the connection
+        wire.receive_data(initial_data)
     try:
-        while not shared.ended.is_set():
-            request = await _next_request(shared, stream, wire)
+        while not server_state.ended.is_set():
+            request = await _next_request(server_state, stream, wire)
             if request is None:
                 break
-            await _Exchange(shared, stream, wire, request).run()
+            await _Exchange(server_state, stream, wire, request).run()
             if wire.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
                 break
             wire.start_next_cycle()
@@ -93,28 +93,28 @@ async def serve_connection(shared: Shared, stream: BoundedStream, begun: bytes =
         return  # the client has disconnected
 
 
-async def _next_request(shared: Shared, stream: BoundedStream, wire: h11.Connection) -> h11.Request | None:
+async def _next_request(server_state: ServerState, stream: BoundedStream, http: h11.Connection) -> h11.Request | None:
     """Return the next request's request line and headers; None if no request arrives, or if it is invalid."""
-    with trio.move_on_after(shared.idle_deadline_s) as scope:
-        shared.idle.add(scope)
+    with trio.move_on_after(server_state.idle_deadline_s) as scope:
+        server_state.idle.add(scope)
         try:
-            while (event := wire.next_event()) is h11.NEED_DATA:
-                wire.receive_data(await stream.receive_some())
+            while (event := http.next_event()) is h11.NEED_DATA:
+                http.receive_data(await stream.receive_some())
             return event if isinstance(event, h11.Request) else None
         except h11.RemoteProtocolError as exc:
-            await _refuse(stream, wire, exc)
+            await _refuse(stream, http, exc)
         finally:
-            shared.idle.discard(scope)
+            server_state.idle.discard(scope)
     return None
 
 
-async def _refuse(stream: BoundedStream, wire: h11.Connection, reason: h11.RemoteProtocolError) -> None:
-    if wire.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
+async def _refuse(stream: BoundedStream, http: h11.Connection, reason: h11.RemoteProtocolError) -> None:
+    if http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
         return
     body = f"{reason}\n".encode("ascii", "replace")
     await stream.send_all(
         b"".join(
-            wire.send(event) or b""
+            http.send(event) or b""
             for event in (
                 h11.Response(
                     status_code=reason.error_status_hint,
@@ -131,33 +131,37 @@ async def _refuse(stream: BoundedStream, wire: h11.Connection, reason: h11.Remot
 class _Exchange:
     """One request and its response."""
 
-    def __init__(self, shared: Shared, stream: BoundedStream, wire: h11.Connection, request: h11.Request) -> None:
-        self._shared = shared
+    def __init__(
+        self, server_state: ServerState, stream: BoundedStream, http: h11.Connection, request: h11.Request
+    ) -> None:
+        self._server_state = server_state
         self._stream = stream
-        self._wire = wire
+        self._http = http
         self._request = request
         self._head = b""
         """The head of the response, which is sent with the first part of the body."""
         self._reading: trio.CancelScope | None = None
-        self._fault: h11.RemoteProtocolError | None = None
+        self._protocol_error: h11.RemoteProtocolError | None = None
 
     async def run(self) -> None:
         """Run the application for this request."""
         try:
-            await self._shared.app(self._scope(), self._receive, self._send)
+            await self._server_state.app(self._scope(), self._receive, self._send)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise
         except Exception:
-            self._shared.log.exception("cannot answer a request")
-        if self._wire.our_state is h11.SEND_RESPONSE:
-            fault = self._fault or h11.RemoteProtocolError("the router produced no response", error_status_hint=500)
-            await _refuse(self._stream, self._wire, fault)
+            self._server_state.log.exception("cannot answer a request")
+        if self._http.our_state is h11.SEND_RESPONSE:
+            fault = self._protocol_error or h11.RemoteProtocolError(
+                "the router produced no response", error_status_hint=500
+            )
+            await _refuse(self._stream, self._http, fault)
         self._skip_body()
 
     def _skip_body(self) -> None:
         """Drain the unread request body, so that the connection can serve the next request."""
         with suppress(h11.RemoteProtocolError):
-            while self._wire.their_state is h11.SEND_BODY and self._wire.next_event() is not h11.NEED_DATA:
+            while self._http.their_state is h11.SEND_BODY and self._http.next_event() is not h11.NEED_DATA:
                 continue
 
     def _scope(self) -> Scope:
@@ -178,16 +182,16 @@ class _Exchange:
             "headers": list(self._request.headers),
             "client": None,
             "server": None,
-            "state": {ENDED: self._shared.ended},
+            "state": {ENDED: self._server_state.ended},
         }
 
     async def _receive(self) -> Message:
         """Return the next ASGI event: a body chunk, or a disconnect once the whole body has been read."""
-        while self._fault is None and self._wire.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
+        while self._protocol_error is None and self._http.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
             try:
-                event = self._wire.next_event() if self._wire.their_state is h11.SEND_BODY else h11.PAUSED
+                event = self._http.next_event() if self._http.their_state is h11.SEND_BODY else h11.PAUSED
             except h11.RemoteProtocolError as exc:
-                self._fault = exc
+                self._protocol_error = exc
                 break
             if isinstance(event, h11.Data):
                 return {"type": "http.request", "body": bytes(event.data), "more_body": True}
@@ -199,31 +203,32 @@ class _Exchange:
 
     async def _read(self) -> bool:
         """Receive more data; return whether the client is connected and still waits for its response."""
-        if self._wire.they_are_waiting_for_100_continue:
-            await self._stream.send_all(self._wire.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
+        if self._http.they_are_waiting_for_100_continue:
+            await self._stream.send_all(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
         with trio.CancelScope() as self._reading:
-            if len(self._wire.trailing_data[0]) > MAX_HEAD_BYTES:  # pipelined requests
+            if len(self._http.trailing_data[0]) > MAX_HEAD_BYTES:  # pipelined requests
                 await trio.sleep_forever()
             data = await self._stream.receive_some()
-            self._wire.receive_data(data)
-            return bool(data) or self._wire.their_state is h11.SEND_BODY
+            self._http.receive_data(data)
+            return bool(data) or self._http.their_state is h11.SEND_BODY
         return False
 
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             status = message["status"]
-            headers = [*message["headers"], *([_CLOSE] if self._shared.ended.is_set() else [])]
+            headers = [*message["headers"], *([_CLOSE] if self._server_state.ended.is_set() else [])]
             self._head = (
-                self._wire.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
+                self._http.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
                 or b""
             )
             return
-        data, self._head = self._head, b""
+        data = self._head
+        self._head = b""
         has_body = self._request.method != b"HEAD"
         if has_body and message.get("body"):
-            data += self._wire.send(h11.Data(data=message["body"])) or b""
+            data += self._http.send(h11.Data(data=message["body"])) or b""
         if not message.get("more_body", False):
-            data += self._wire.send(h11.EndOfMessage()) or b""
+            data += self._http.send(h11.EndOfMessage()) or b""
             if self._reading is not None:
                 self._reading.cancel()
         await self._stream.send_all(data)

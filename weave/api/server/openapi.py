@@ -114,7 +114,7 @@ def _body(operation: Operation) -> dict[str, object]:
 
 
 def _responses(operation: Operation) -> dict[str, object]:
-    longer = f", or the `timeout` given, up to {MAX_WAIT_S} s" if operation.waits else ""
+    longer = f", or the `timeout` given, up to {MAX_WAIT_S} s" if operation.may_wait else ""
     refusals = {
         "400": "The request is invalid.",
         "503": "The router, the host or its peers cannot do it now.",
@@ -122,8 +122,8 @@ def _responses(operation: Operation) -> dict[str, object]:
     }
     if "{" in operation.path or operation.subject in ("addresses", "names"):
         refusals["404"] = "It does not exist on this host, or the service is off."
-    success = "204" if operation.answer.startswith("nothing") else "200"
-    answer = operation.answer[0].upper() + operation.answer[1:] + "."
+    success = "204" if operation.response_description.startswith("nothing") else "200"
+    answer = operation.response_description[0].upper() + operation.response_description[1:] + "."
     return {
         success: {"description": answer},
         **{

@@ -56,12 +56,12 @@ class Operation:
     summary: str
     """The summary, as an imperative phrase. Error messages reuse it: "cannot attach a container"."""
     handler: Handler
-    answer: str
+    response_description: str
     """A description of the successful response."""
     fields: tuple[Field, ...] = ()
     subject: str = ""
     deadline_s: float = DEFAULT_DEADLINE_S
-    waits: bool = False
+    may_wait: bool = False
     """The operation may wait for other peers. It takes a `timeout`, and is cancelled when the client disconnects."""
     takes_raw_body: bool = False
     """The request body has no fields and is passed to the handler unchanged."""
@@ -71,7 +71,7 @@ class Operation:
     @property
     def all_fields(self) -> tuple[Field, ...]:
         """Return the arguments of this operation, plus `timeout` if the operation may block."""
-        return (*self.fields, TIMEOUT) if self.waits else self.fields
+        return (*self.fields, TIMEOUT) if self.may_wait else self.fields
 
     @property
     def action(self) -> str:

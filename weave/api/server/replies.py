@@ -56,14 +56,14 @@ def json_response(value: object, status: int = 200) -> Response:
     return Response(json.dumps(value) + "\n", status, media_type="application/json")
 
 
-def refusal(status: int, reason: str, sentence: str) -> Response:
+def refusal(status: int, reason: str, message: str) -> Response:
     """Return an error response."""
-    return json_response({"error": sentence, "reason": reason}, status)
+    return json_response({"error": message, "reason": reason}, status)
 
 
 def response_to(error: BaseException, deadline_s: float, action: str) -> Response:
     """Return the response for an error during `action` ("attach a container"); log unexpected errors."""
-    leaf = _leaf(error)
+    leaf = _main_error(error)
     if isinstance(leaf, trio.TooSlowError):
         return refusal(
             504,
@@ -78,10 +78,10 @@ def response_to(error: BaseException, deadline_s: float, action: str) -> Respons
     return refusal(500, "internal", f"cannot {action}: internal error; the router's log has the details")
 
 
-def _leaf(error: BaseException) -> BaseException:
+def _main_error(error: BaseException) -> BaseException:
     """Pick the error to report from an exception group: the first unexpected error, or else the first error."""
     if not isinstance(error, BaseExceptionGroup):
         return error
-    leaves = [_leaf(inner) for inner in error.exceptions]
+    leaves = [_main_error(inner) for inner in error.exceptions]
     expected = [leaf for leaf in leaves if isinstance(leaf, WeaveError | trio.TooSlowError)]
     return expected[0] if len(expected) == len(leaves) else next(x for x in leaves if x not in expected)

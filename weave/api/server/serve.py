@@ -22,7 +22,7 @@ from weave.api.control import Control
 from weave.api.server.app import Statistics, build_app
 from weave.api.server.body_limit import MAX_REQUESTS
 from weave.api.server.cni_fast_path import FAST_PATH, Answerer, first_data, serve_fast_path, takes_fast_path
-from weave.api.server.connection import BoundedStream, Shared, serve_connection
+from weave.api.server.connection import BoundedStream, ServerState, serve_connection
 from weave.api.server.operations import Operation
 from weave.api.server.sockets import identity, listen_tcp, listen_unix, remove_unix
 from weave.logs import RateLimit, fields
@@ -73,7 +73,7 @@ async def serve_app(
         bound_file = identity(socket_path)
         try:
             max_connections = max_concurrent("api", MAX_LOCAL_CONNECTIONS)
-            server = _Server(Shared(app, log, IDLE_DEADLINE_S), statistics, max_connections, cni)
+            server = _Server(ServerState(app, log, IDLE_DEADLINE_S), statistics, max_connections, cni)
             await server.run(listener, lambda: task_status.started(None))
         finally:
             remove_unix(socket_path, bound_file)
@@ -86,20 +86,20 @@ async def serve_public(
     pages: Sequence[Route] = (),
     *,
     statistics: Statistics | None = None,
-    only: str = "",
+    only_path: str = "",
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the read-only status and metrics routes on TCP until cancelled. Port 0 selects a free port.
 
-    If `only` is set, serve only that URL path.
+    If `only_path` is set, serve only that URL path.
     """
     statistics = statistics or Statistics()
     with listen_tcp(host, port) as listener:
         bound: int = listener.getsockname()[1]
         app = build_app(
-            control, statistics, pages, only_public=True, only=only, is_loopback=ip_address(host).is_loopback
+            control, statistics, pages, only_public=True, only_path=only_path, is_loopback=ip_address(host).is_loopback
         )
-        shared = Shared(app, log, IDLE_DEADLINE_S)
+        shared = ServerState(app, log, IDLE_DEADLINE_S)
         server = _Server(shared, statistics, max_concurrent("metrics", MAX_PUBLIC_CONNECTIONS))
         await server.run(listener, lambda: task_status.started(bound))
 
@@ -108,7 +108,7 @@ async def serve_public(
 class _Server:
     """One listening socket and its connections."""
 
-    shared: Shared
+    shared: ServerState
     statistics: Statistics
     max_connections: int
     cni: Answerer | None = None
@@ -123,7 +123,7 @@ class _Server:
         listener.setblocking(False)
         accepting = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
         async with trio.open_nursery() as nursery:
-            connections = await nursery.start(self._own_connections)
+            connections = await nursery.start(self._run_connections)
             try:
                 await nursery.start(
                     partial(trio.serve_listeners, self._serve, [accepting], handler_nursery=connections)
@@ -133,7 +133,7 @@ class _Server:
             finally:
                 self.ending.set()
 
-    async def _own_connections(self, task_status: trio.TaskStatus[trio.Nursery] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _run_connections(self, task_status: trio.TaskStatus[trio.Nursery] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the trio nursery that serves the connections. On shutdown, give them `GRACE_S` seconds to finish."""
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as guard:
@@ -160,11 +160,11 @@ class _Server:
         stream = BoundedStream(accepted)
         self.streams.add(stream)
         try:
-            begun = b"" if self.cni is None else await self._first_data(accepted)
-            if self.cni is not None and takes_fast_path(begun):
-                await self._serve_cni(accepted, begun, self.cni)
+            initial_data = b"" if self.cni is None else await self._first_data(accepted)
+            if self.cni is not None and takes_fast_path(initial_data):
+                await self._serve_cni(accepted, initial_data, self.cni)
             else:
-                await serve_connection(self.shared, stream, begun)
+                await serve_connection(self.shared, stream, initial_data)
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             log.debug("an API connection ended early: the client disconnected, or the router is stopping")
         except* Exception as group:  # noqa: BLE001 - a supervisor: one connection never ends the router
@@ -183,12 +183,16 @@ class _Server:
                 self.shared.idle.discard(scope)
         return b""
 
-    async def _serve_cni(self, accepted: trio.SocketStream, begun: bytes, answerer: Answerer) -> None:
+    async def _serve_cni(self, accepted: trio.SocketStream, initial_data: bytes, answerer: Answerer) -> None:
         began = trio.current_time()
         self.active_cni_requests += 1
         try:
             status = await serve_fast_path(
-                accepted, begun, answerer, is_ending=self.ending.is_set, is_busy=self.active_cni_requests > MAX_REQUESTS
+                accepted,
+                initial_data,
+                answerer,
+                is_ending=self.ending.is_set,
+                is_busy=self.active_cni_requests > MAX_REQUESTS,
             )
         finally:
             self.active_cni_requests -= 1

@@ -29,7 +29,7 @@ def listen_unix(path: Path) -> socket.socket:
     try:
         path.parent.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)
         _refuse_if_taken(path)
-        return _make(path)
+        return _bind_unix(path)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot listen at {path}: {exc.strerror}; use another path with --socket") from exc
 
@@ -52,7 +52,7 @@ def is_served(path: Path) -> bool:
         return probe.connect_ex(os.fspath(path)) not in (errno.ECONNREFUSED, errno.ENOENT)
 
 
-def _make(path: Path) -> socket.socket:
+def _bind_unix(path: Path) -> socket.socket:
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         with tempfile.TemporaryDirectory(prefix=".w", dir=path.parent) as directory:

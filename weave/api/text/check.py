@@ -11,21 +11,22 @@ from weave.api.trace import BROKEN, endpoint_text
 
 def render_check(report: CheckReport) -> str:
     """Render the verdict, the findings and the probe results as text."""
-    state, text = report["Verdict"]["State"], report["Verdict"]["Text"]
+    state = report["Verdict"]["State"]
+    text = report["Verdict"]["Text"]
     lines = [] if state == BROKEN else [f"ok: {text}" if state == "ok" else f"{LABELS[state]} {text}"]
-    lines += map(line, report["Findings"])
-    lines += [text for path in report["Paths"] for text in tried(path)]
+    lines += map(finding_line, report["Findings"])
+    lines += [text for path in report["Paths"] for text in probe_lines(path)]
     return "".join(f"{text}\n" for text in lines)
 
 
-def line(item: FindingReport) -> str:
+def finding_line(finding: FindingReport) -> str:
     """Return a finding as one line."""
-    where = f" on {item['Host']}" if item["Host"] else ""
-    seen = f"; seen: {item['Seen']}" if item["Seen"] else ""
-    return f"{LABELS[item['State']]} {item['Subject']}{where}: {item['Text']}{seen}"
+    where = f" on {finding['Host']}" if finding["Host"] else ""
+    seen = f"; seen: {finding['Seen']}" if finding["Seen"] else ""
+    return f"{LABELS[finding['State']]} {finding['Subject']}{where}: {finding['Text']}{seen}"
 
 
-def tried(path: PathReport) -> Iterable[str]:
+def probe_lines(path: PathReport) -> Iterable[str]:
     """Yield a heading, then one line for each probed protocol and port.
 
     If probes were lost, also yield the number of packets seen at each interface on the path.

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
-from weave.api.control import ExtraAttachment
+from weave.api.control import SecondaryAttachment
 from weave.api.errors import NotFound
 from weave.api.flows import MIN_PREFIX_CHARACTERS, as_network
 from weave.api.report import Report
@@ -11,12 +11,12 @@ from weave.api.text.ids import short_id
 from weave.labels import pod_of
 
 
-def refuse_extra(extras: Iterable[ExtraAttachment], words: Iterable[str]) -> None:
-    """Raise `NotFound` if one of `words` is the IP of a secondary interface, whose traffic bypasses weave."""
-    found = {address.partition("/")[0]: extra for extra in extras for address in extra.addresses}
-    for word in words:
-        if word in found:
-            extra = found[word]
+def reject_secondary_ips(secondary_interfaces: Iterable[SecondaryAttachment], arguments: Iterable[str]) -> None:
+    """Raise `NotFound` if one of `arguments` is the IP of a secondary interface, whose traffic bypasses weave."""
+    by_address = {address.partition("/")[0]: extra for extra in secondary_interfaces for address in extra.addresses}
+    for word in arguments:
+        if word in by_address:
+            extra = by_address[word]
             raise NotFound(
                 f"{word} is the address of the secondary interface {extra.interface} of "
                 f"{extra.pod or extra.container} in the network {extra.network}. That traffic does not "
@@ -71,14 +71,14 @@ def ends(report: Report) -> list[str]:
     return sorted({*hosts(report), *names(report), *services(report), *_containers(report)})
 
 
-def is_known(word: str, report: Report) -> bool:
+def is_known(argument: str, report: Report) -> bool:
     """Return whether an argument is an IP address, a subnet, or a name or container ID prefix in the report."""
     return (
-        as_network(word) is not None
-        or word in set(_full_names(report))
+        as_network(argument) is not None
+        or argument in set(_full_names(report))
         or (
-            len(word) >= MIN_PREFIX_CHARACTERS
-            and any(endpoint["ContainerID"].startswith(word) for endpoint in report["Endpoints"])
+            len(argument) >= MIN_PREFIX_CHARACTERS
+            and any(endpoint["ContainerID"].startswith(argument) for endpoint in report["Endpoints"])
         )
     )
 

@@ -1,13 +1,13 @@
 """Render flows as the table of `weave flows`."""
 
 from weave.api.flows import FlowReport, FlowsReport
-from weave.api.text.formatting import age, aligned, port_words, size
+from weave.api.text.formatting import age, aligned, format_port, size
 
 
 def render_flows(report: FlowsReport) -> str:
     """Render flows as a table, the most recent first."""
     rows = [("FROM", "TO", "PORT", "CONNECTIONS", "BYTES", "LAST", "VERDICT"), *map(_row, report["Flows"])]
-    lines = aligned(rows, numbers=(3, 4))
+    lines = aligned(rows, numeric_columns=(3, 4))
     if not report["Flows"]:
         lines = ["no connections"]
     if report["LeftOut"]:
@@ -17,7 +17,7 @@ def render_flows(report: FlowsReport) -> str:
 
 
 def _row(flow: FlowReport) -> tuple[str, ...]:
-    port = port_words(flow["Protocol"], flow["Port"])
+    port = format_port(flow["Protocol"], flow["Port"])
     return (
         flow["From"]["Name"],
         flow["To"]["Name"],

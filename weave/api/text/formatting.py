@@ -12,19 +12,19 @@ def first_names(names: Sequence[str], limit: int) -> str:
     return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
 
 
-def aligned(rows: Sequence[Sequence[str]], numbers: Collection[int] = ()) -> list[str]:
+def aligned(rows: Sequence[Sequence[str]], numeric_columns: Collection[int] = ()) -> list[str]:
     """Return the lines of a table, with the given numeric columns right-aligned."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
         "  ".join(
-            cell.rjust(width) if index in numbers else cell.ljust(width)
+            cell.rjust(width) if index in numeric_columns else cell.ljust(width)
             for index, (cell, width) in enumerate(zip(row, widths, strict=True))
         ).rstrip()
         for row in rows
     ]
 
 
-def port_words(protocol: str, port: int) -> str:
+def format_port(protocol: str, port: int) -> str:
     """Format a port, such as `5432/tcp`. For a protocol without ports, return only the protocol."""
     return f"{port}/{protocol}" if port else protocol
 

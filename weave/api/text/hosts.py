@@ -67,9 +67,12 @@ def _row(report: Report, peer: PeerReport, link: LinkReport | None, containers: 
     if not peer["Reachable"]:  # earlier measurements are outdated
         row["State"] = "unreachable"
     elif link is None or link["Mode"] == MODE_NONE:
-        row["State"], row["Reason"] = "no path", "" if link is None else link["Reason"]
+        row["State"] = "no path"
+        row["Reason"] = "" if link is None else link["Reason"]
     else:
-        row["State"], row["Path"], row["Reason"] = "connected", link["Mode"], link["Reason"]
+        row["State"] = "connected"
+        row["Path"] = link["Mode"]
+        row["Reason"] = link["Reason"]
         row["RTTms"], row["LossPercent"] = quality(report, link)
     return row
 
@@ -93,6 +96,8 @@ def quality(report: Report, link: LinkReport) -> tuple[float | None, float | Non
     measured = link["Quality"]
     if measured is not None:
         return measured["RTTms"], measured["LossPercent"]
-    connection = next((item for item in report["Router"]["Connections"] if item["Name"] == link["Peer"]), None)
+    connection = next(
+        (connection for connection in report["Router"]["Connections"] if connection["Name"] == link["Peer"]), None
+    )
     rtt = None if connection is None else connection["Attrs"].get("rtt_ms")
     return float(rtt) if isinstance(rtt, float | int) else None, None

@@ -27,10 +27,10 @@ class NameDiagnosis:
     """Whether a name resolves, and why."""
 
     resolves: bool
-    sentences: tuple[str, ...]
+    messages: tuple[str, ...]
 
 
-def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) -> NameDiagnosis:
+def diagnose_name(report: "Report", query: str, addresses: Sequence[str] = ()) -> NameDiagnosis:
     """Explain the router's DNS answer for a name, or for the reverse lookup of an address.
 
     `addresses` is the router's lookup result for the name. The status report is not enough: it omits Kubernetes
@@ -40,22 +40,22 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
     if dns is None:
         return NameDiagnosis(False, ("This router runs without DNS (--no-dns).",))
     try:
-        return _diagnose_address(dns, str(parse_address(word)))
+        return _diagnose_address(dns, str(parse_address(query)))
     except LocalError:
         pass
-    name = full_name(dns, word)
+    name = full_name(dns, query)
     if len(name) > MAX_NAME_CHARACTERS:
         return NameDiagnosis(False, (f"A name has at most {MAX_NAME_CHARACTERS - 1} characters.",))
     if is_in_cluster(dns, name):
         return _diagnose_service(dns, name, addresses)
     if addresses and report.get("Clusters") and all(entry["Hostname"] != name for entry in dns["Entries"]):
         full = name if name.endswith(f".{dns['Domain']}") else name + dns["Domain"]  # the domain is optional
-        return NameDiagnosis(True, (_found(full, addresses), *_servers(dns)))
-    if cluster := joined_cluster_of(report, word):
+        return NameDiagnosis(True, (_resolved_diagnosis(full, addresses), *_servers(dns)))
+    if cluster := joined_cluster_of(report, query):
         return NameDiagnosis(
             False,
             (
-                f"No reachable host of the cluster {cluster} has registered {word}; `weave "
+                f"No reachable host of the cluster {cluster} has registered {query}; `weave "
                 "cluster ls` shows whether that cluster is connected.",
             ),
         )
@@ -69,22 +69,22 @@ def diagnose_name(report: "Report", word: str, addresses: Sequence[str] = ()) ->
                 else f"{name} is not in {dns['Domain']}, and this router has no other DNS server to ask.",
             ),
         )
-    return _diagnose_own(report, dns, name)
+    return _diagnose_weave_name(report, dns, name)
 
 
-def why_no_endpoint(report: "Report", dns: "DnsReport", word: str) -> str:
+def why_no_endpoint(report: "Report", dns: "DnsReport", query: str) -> str:
     """Return why a dotted name is not an endpoint that `weave trace` and `weave check` can inspect."""
-    if is_in_cluster(dns, full_name(dns, word)):
-        return f"{word} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
-    if cluster := joined_cluster_of(report, word):
+    if is_in_cluster(dns, full_name(dns, query)):
+        return f"{query} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
+    if cluster := joined_cluster_of(report, query):
         return (
-            f"cannot inspect {word}: the name belongs to the cluster {cluster}; run the command on a host of that "
+            f"cannot inspect {query}: the name belongs to the cluster {cluster}; run the command on a host of that "
             "cluster"
         )
-    return f"no address is known for {word}. {' '.join(diagnose_name(report, word).sentences[:2])}"
+    return f"no address is known for {query}. {' '.join(diagnose_name(report, query).messages[:2])}"
 
 
-def joined_cluster_of(report: "Report", word: str) -> str:
+def joined_cluster_of(report: "Report", query: str) -> str:
     """Return the other cluster that qualifies a name, such as `east` for `db.east.weave.local`; empty if none does.
 
     The weave domain is optional. A name that is registered in the local cluster belongs to no other cluster.
@@ -92,7 +92,7 @@ def joined_cluster_of(report: "Report", word: str) -> str:
     dns = report["DNS"]
     if dns is None:
         return ""
-    short = full_name(dns, word).removesuffix(f".{dns['Domain']}").rstrip(".")
+    short = full_name(dns, query).removesuffix(f".{dns['Domain']}").rstrip(".")
     if any(entry["Hostname"] == f"{short}.{dns['Domain']}" for entry in dns["Entries"]):
         return ""
     return next(
@@ -100,9 +100,9 @@ def joined_cluster_of(report: "Report", word: str) -> str:
     )
 
 
-def full_name(dns: "DnsReport", word: str) -> str:
+def full_name(dns: "DnsReport", query: str) -> str:
     """Return a name as an FQDN with a trailing dot. Append the weave domain to a single-label name."""
-    name = word.strip().lower().rstrip(".") + "."
+    name = query.strip().lower().rstrip(".") + "."
     return name if "." in name[:-1] else name + dns["Domain"]
 
 
@@ -115,13 +115,13 @@ def _diagnose_address(dns: "DnsReport", address: str) -> NameDiagnosis:
     names = sorted(
         {entry["Hostname"] for entry in dns["Entries"] if entry["Address"] == address and entry["Reachable"]}
     )
-    sentence = f"{address} has the name {_join(names)}." if names else f"No name is registered for {address}."
-    return NameDiagnosis(bool(names), (sentence, *_servers(dns)))
+    message = f"{address} has the name {_join(names)}." if names else f"No name is registered for {address}."
+    return NameDiagnosis(bool(names), (message, *_servers(dns)))
 
 
 def _diagnose_service(dns: "DnsReport", name: str, addresses: Sequence[str]) -> NameDiagnosis:
     if addresses:
-        return NameDiagnosis(True, (_found(name, addresses), *_servers(dns)))
+        return NameDiagnosis(True, (_resolved_diagnosis(name, addresses), *_servers(dns)))
     if not dns["Services"]:
         return NameDiagnosis(
             False,
@@ -140,22 +140,22 @@ def _diagnose_service(dns: "DnsReport", name: str, addresses: Sequence[str]) -> 
     )
 
 
-def _diagnose_own(report: "Report", dns: "DnsReport", name: str) -> NameDiagnosis:
+def _diagnose_weave_name(report: "Report", dns: "DnsReport", name: str) -> NameDiagnosis:
     entries = [entry for entry in dns["Entries"] if entry["Hostname"] == name]
     live = sorted({entry["Address"] for entry in entries if entry["Reachable"]})
     sentences = [
-        *([_found(name, live)] if live else ()),
-        *_withheld(report, entries),
-        *(() if entries else _missing(dns, name)),
+        *([_resolved_diagnosis(name, live)] if live else ()),
+        *_unreachable_diagnosis(report, entries),
+        *(() if entries else _missing_diagnosis(dns, name)),
     ]
     return NameDiagnosis(bool(live), (*sentences, *_servers(dns)))
 
 
-def _found(name: str, addresses: Sequence[str]) -> str:
+def _resolved_diagnosis(name: str, addresses: Sequence[str]) -> str:
     return f"{name} has the {'address' if len(addresses) == 1 else 'addresses'} {_join(addresses)}."
 
 
-def _withheld(report: "Report", entries: Sequence["NameReport"]) -> Iterator[str]:
+def _unreachable_diagnosis(report: "Report", entries: Sequence["NameReport"]) -> Iterator[str]:
     nicknames = {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
     for entry in entries:
         if not entry["Reachable"]:
@@ -166,7 +166,7 @@ def _withheld(report: "Report", entries: Sequence["NameReport"]) -> Iterator[str
             )
 
 
-def _missing(dns: "DnsReport", name: str) -> Iterator[str]:
+def _missing_diagnosis(dns: "DnsReport", name: str) -> Iterator[str]:
     yield f"{name} is not registered."
     known = sorted({entry["Hostname"] for entry in dns["Entries"]})[:MAX_COMPARED]
     first = name.partition(".")[0]
@@ -191,5 +191,5 @@ def _servers(dns: "DnsReport") -> Iterator[str]:
         )
 
 
-def _join(words: Sequence[str], conjunction: str = "and") -> str:
-    return f" {conjunction} ".join(filter(None, (", ".join(words[:-1]), *words[-1:])))
+def _join(phrases: Sequence[str], conjunction: str = "and") -> str:
+    return f" {conjunction} ".join(filter(None, (", ".join(phrases[:-1]), *phrases[-1:])))

@@ -34,7 +34,7 @@ _STATES = ("established", "pending", "retrying", "failed", "connecting", "waitin
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class StatusPage:
     """One page of `weave status`."""
 
     lines: Callable[[Report], Iterable[str]]
@@ -157,14 +157,15 @@ def _connections(report: Report) -> Iterable[str]:
     for connection in connections:
         direction = "->" if connection["Outbound"] else "<-"
         state = connection["State"]
-        yield f"{direction} {connection['Address']:<{width}} {state:<{STATE_WIDTH}} {_about(connection)}".rstrip()
+        details = _connection_details(connection)
+        yield f"{direction} {connection['Address']:<{width}} {state:<{STATE_WIDTH}} {details}".rstrip()
 
 
 def _connection_order(connection: ConnectionReport) -> tuple[object, ...]:
     return not connection["Outbound"], _natural(connection["Address"]), connection["Name"] or "", connection["State"]
 
 
-def _about(connection: ConnectionReport) -> str:
+def _connection_details(connection: ConnectionReport) -> str:
     """Format the details of a mesh connection: encryption, link mode, peer, any failure reason, and attributes."""
     attributes = dict(connection["Attrs"])
     mode = attributes.pop("mode", None)
@@ -243,7 +244,8 @@ def _ring_lines(ipam: IpamReport) -> Iterable[str]:
 
 def _ipam_status(ipam: IpamReport) -> Iterable[str]:
     """Yield the IPAM status line, unless IPAM is ready or a conflict is reported separately."""
-    status, paxos = ipam["Status"], ipam["Paxos"]
+    status = ipam["Status"]
+    paxos = ipam["Paxos"]
     if status == "ready" or (status.startswith("conflict: ") and ipam["Conflicts"]):
         return
     votes = ""
@@ -261,8 +263,8 @@ def _ipam_notes(ipam: IpamReport) -> Iterable[str]:
     yield from _ipam_status(ipam)
     for pending in sorted(ipam["PendingAllocates"]):
         yield f"waiting for an address: {pending}"
-    for ident, cidr in sorted((claim["Ident"], claim["CIDR"]) for claim in ipam["PendingClaims"]):
-        yield f"waiting to claim: {ident} {cidr}"
+    for owner_id, cidr in sorted((claim["Ident"], claim["CIDR"]) for claim in ipam["PendingClaims"]):
+        yield f"waiting to claim: {owner_id} {cidr}"
     for conflict in sorted(ipam["Conflicts"]):
         yield f"conflict: {conflict}"
 
@@ -311,30 +313,30 @@ def _link_quality(link: LinkReport) -> str:
 
 def routes_lines(report: Report) -> Iterable[str]:
     """Yield the BGP peers, each with its advertised routes."""
-    for each in sorted(report["BGP"], key=lambda item: _natural(item["Router"])):
+    for bgp_peer in sorted(report["BGP"], key=lambda bgp_peer: _natural(bgp_peer["Router"])):
         yield " ".join(
             filter(
                 None,
                 (
-                    f"{each['Router']} AS {each['AS']} {each['State']} for {age(each['Seconds'])}",
-                    each["Info"] and f"({each['Info']})",
+                    f"{bgp_peer['Router']} AS {bgp_peer['AS']} {bgp_peer['State']} for {age(bgp_peer['Seconds'])}",
+                    bgp_peer["Info"] and f"({bgp_peer['Info']})",
                 ),
             )
         )
-        yield from (f"    {route}" for route in sorted(each["Routes"], key=_natural))
-        yield from (f"    {sentence}" for sentence in each["Omitted"])
+        yield from (f"    {route}" for route in sorted(bgp_peer["Routes"], key=_natural))
+        yield from (f"    {message}" for message in bgp_peer["Omitted"])
 
 
-def _columns(rows: Sequence[tuple[str, ...]], least: tuple[int, ...]) -> Iterable[str]:
-    """Pad all table columns except the last. `least` gives the minimum width of each column."""
-    widths = [_width((row[i] for row in rows), width) for i, width in enumerate(least)]
+def _columns(rows: Sequence[tuple[str, ...]], min_widths: tuple[int, ...]) -> Iterable[str]:
+    """Pad all table columns except the last. `min_widths` gives the minimum width of each column."""
+    widths = [_width((row[i] for row in rows), width) for i, width in enumerate(min_widths)]
     for row in rows:
         cells = [f"{cell:<{width}}" for cell, width in zip(row, widths, strict=False)]
         yield " ".join([*cells, *row[len(widths) :]]).rstrip()
 
 
-def _width(texts: Iterable[str], least: int) -> int:
-    return max([least, *map(len, texts)])
+def _width(texts: Iterable[str], min_width: int) -> int:
+    return max([min_width, *map(len, texts)])
 
 
 def _natural(text: str) -> tuple[tuple[int, int, str], ...]:
@@ -344,35 +346,35 @@ def _natural(text: str) -> tuple[tuple[int, int, str], ...]:
 
 def _services(report: Report) -> list[str]:
     """Return the tables of the services, and of the VIPs that belong to no service."""
-    shown = {item["Address"] for service in report["Services"] for item in service["Outside"]}
+    shown = {vip["Address"] for service in report["Services"] for vip in service["Outside"]}
     others = [
         row
-        for item in report["Outside"]
-        if item["Address"] not in shown
-        for row in vip_rows(", ".join(item["For"]), [item])
+        for vip in report["Outside"]
+        if vip["Address"] not in shown
+        for row in vip_rows(", ".join(vip["For"]), [vip])
     ]
     lines = render_services(report["Services"]).splitlines()
     return [*lines, "", *aligned([("FOR", "OUTSIDE", "HOST", "STATE"), *others])] if others else lines
 
 
 PARTS = {
-    "targets": Part(_targets, lambda report: report["Router"]["Targets"], "targets"),
-    "connections": Part(_connections, all_connections, "connections"),
-    "peers": Part(_peers, lambda report: report["Router"]["Peers"], "peers"),
-    "dns": Part(_dns_lines, lambda report: report["DNS"], "a name service (--no-dns)"),
-    "ipam": Part(_ipam_lines, lambda report: report["IPAM"], "address allocation (--ipalloc-range none)"),
-    "endpoints": Part(_endpoints, lambda report: report["Endpoints"], "endpoints"),
-    "links": Part(_links, lambda report: report["Links"], "links"),
-    "routes": Part(routes_lines, lambda report: report["BGP"] or None, "BGP (--bgp)"),
-    "services": Part(_services, lambda report: report["Services"], "services"),
+    "targets": StatusPage(_targets, lambda report: report["Router"]["Targets"], "targets"),
+    "connections": StatusPage(_connections, all_connections, "connections"),
+    "peers": StatusPage(_peers, lambda report: report["Router"]["Peers"], "peers"),
+    "dns": StatusPage(_dns_lines, lambda report: report["DNS"], "a name service (--no-dns)"),
+    "ipam": StatusPage(_ipam_lines, lambda report: report["IPAM"], "address allocation (--ipalloc-range none)"),
+    "endpoints": StatusPage(_endpoints, lambda report: report["Endpoints"], "endpoints"),
+    "links": StatusPage(_links, lambda report: report["Links"], "links"),
+    "routes": StatusPage(routes_lines, lambda report: report["BGP"] or None, "BGP (--bgp)"),
+    "services": StatusPage(_services, lambda report: report["Services"], "services"),
 }
 
 
-def part_of(report: Report, name: str) -> object:
+def page_data(report: Report, name: str) -> object:
     """Return the data of one status page; None if the page's feature is disabled."""
     return PARTS[name].value(report)
 
 
-def render_part(report: Report, name: str) -> str:
+def render_status_page(report: Report, name: str) -> str:
     """Render one status page. The page's feature must be enabled."""
     return "".join(f"{line}\n" for line in PARTS[name].lines(report))

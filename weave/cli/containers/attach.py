@@ -9,11 +9,11 @@ from weave.addresses import parse_address
 from weave.api.address_request import format_address_request, parse_address_requests
 from weave.api.client import Client, Refused
 from weave.cli import completion
-from weave.cli.allocation_wait import explained
-from weave.cli.common import client, print_addresses, printing
+from weave.cli.allocation_wait import explaining_delay
+from weave.cli.common import client, print_addresses, with_output_options
 from weave.cli.containers.dns import qualified
 from weave.cli.containers.resolve import find, identify, is_nameless
-from weave.cli.containers.runtime_files import Target
+from weave.cli.containers.runtime_files import ContainerTarget
 from weave.errors import LocalError
 from weave.system.text_files import read_file
 
@@ -39,7 +39,7 @@ def rewrite_hosts(path: str, addresses: Sequence[str], names: Sequence[str], ext
 
 def with_entries(text: str, addresses: Sequence[str], names: Sequence[str], extra: Sequence[str]) -> str:
     """Return the text of an /etc/hosts file with weave's entries appended as one block."""
-    block = [f"{address}\t{' '.join(_spellings(names))}" for address in addresses if names]
+    block = [f"{address}\t{' '.join(_name_variants(names))}" for address in addresses if names]
     for word in extra:
         name, colon, address = word.partition(":")
         if not name or not colon:
@@ -49,7 +49,7 @@ def with_entries(text: str, addresses: Sequence[str], names: Sequence[str], extr
     return "\n".join([*kept, BEGIN, *block, END, ""]) if block else "\n".join([*kept, ""])
 
 
-def _spellings(names: Sequence[str]) -> list[str]:
+def _name_variants(names: Sequence[str]) -> list[str]:
     """Return each name with and without its domain."""
     return list(dict.fromkeys(word for name in names for word in (name, name.partition(".")[0])))
 
@@ -68,7 +68,9 @@ def _without_block(lines: Sequence[str]) -> list[str]:
 
 
 @click.command(epilog="Example: weave attach net:10.32.2.0/24 --name c1 blue   (after `ip netns add blue`)")
-@click.argument("words", nargs=-1, required=True, metavar="[ADDRESS]... CONTAINER", shell_complete=completion.running)
+@click.argument(
+    "words", nargs=-1, required=True, metavar="[ADDRESS]... CONTAINER", shell_complete=completion.complete_running
+)
 @click.option(
     "-h",
     "--name",
@@ -107,7 +109,7 @@ def _without_block(lines: Sequence[str]) -> list[str]:
     metavar="NAME:ADDRESS",
     help="Additional entry for the container's /etc/hosts. Repeatable.",
 )
-@printing
+@with_output_options
 def attach(
     words: Sequence[str],
     names: Sequence[str],
@@ -128,14 +130,15 @@ def attach(
     CONTAINER is a network namespace (a path, or a name as in `ip netns`), a process (pid:4711), or a running container
     of Docker or Podman. ADDRESS is 10.32.0.5/12, net:10.32.2.0/24 (any free address in it) or net:default.
     """
-    router, target = client(), find(words[-1])
+    router = client()
+    target = find(words[-1])
     if plugin is not None:
         others = [names, without_dns, mtu, default_route, no_multicast_route, labels, rewrite_hosts, extra_hosts]
         if any(others):
             raise LocalError(
                 f"with --plugin, only addresses, --interface and --mac are allowed; put other settings in {plugin}"
             )
-        print_addresses(_attach_extra(router, target, plugin, words[:-1], interface, mac), as_json=as_json)
+        print_addresses(_attach_secondary(router, target, plugin, words[:-1], interface, mac), as_json=as_json)
         return
     body = {
         "netns": target.netns,
@@ -149,19 +152,25 @@ def attach(
         "multicast_route": not no_multicast_route,
         "labels": list(labels),
     }
-    with explained(router):
-        done = router.value("PUT", "attachment", target.ident, body=body)
+    with explaining_delay(router):
+        done = router.value("PUT", "attachment", target.owner_id, body=body)
     if rewrite_hosts or extra_hosts:
         _rewrite(target, done, extra_hosts)
     print_addresses(done, as_json=as_json)
     if is_nameless(target) and not names and not without_dns:
         click.echo(
-            f"weave: {target.ident} is not a valid DNS name, so no name was registered; give one with -h NAME", err=True
+            f"weave: {target.owner_id} is not a valid DNS name, so no name was registered; give one with -h NAME",
+            err=True,
         )
 
 
-def _attach_extra(
-    router: Client, target: Target, plugin: str, addresses: Sequence[str], interface: str | None, mac: str | None
+def _attach_secondary(
+    router: Client,
+    target: ContainerTarget,
+    plugin: str,
+    addresses: Sequence[str],
+    interface: str | None,
+    mac: str | None,
 ) -> object:
     """Create an interface with the plugins of a CNI configuration file."""
     from weave.cli.containers.plugin_file import read_plugin_file
@@ -172,14 +181,14 @@ def _attach_extra(
         "configuration": read_plugin_file(Path(plugin)),
         "capabilities": {key: value for key, value in capabilities.items() if value},
     }
-    return router.value("PUT", "extra", target.ident, query={"netns": str(target.netns)}, body=body)
+    return router.value("PUT", "extra", target.owner_id, query={"netns": str(target.netns)}, body=body)
 
 
-def _requests(words: Sequence[str]) -> list[str]:
-    return [format_address_request(request) for request in parse_address_requests(words)]
+def _requests(arguments: Sequence[str]) -> list[str]:
+    return [format_address_request(request) for request in parse_address_requests(arguments)]
 
 
-def _own_fqdn(router: Client, target: Target) -> str | None:
+def _own_fqdn(router: Client, target: ContainerTarget) -> str | None:
     """Return the container's default DNS name; None if the container has no name, or if DNS is disabled."""
     try:
         return None if target.fqdn is None else qualified(router, target.fqdn)
@@ -189,27 +198,31 @@ def _own_fqdn(router: Client, target: Target) -> str | None:
         raise
 
 
-def _rewrite(target: Target, done: object, extra_hosts: Sequence[str]) -> None:
-    assert isinstance(done, dict)
+def _rewrite(target: ContainerTarget, response: object, extra_hosts: Sequence[str]) -> None:
+    assert isinstance(response, dict)
     if target.hosts_file is None:
-        raise LocalError(f"{target.ident} is attached, but has no /etc/hosts of its own, so --rewrite-hosts failed")
-    addresses = [str(address).partition("/")[0] for address in done["addresses"]]
-    rewrite_hosts(target.hosts_file, addresses, [str(name).rstrip(".") for name in done["fqdns"]], extra_hosts)
+        raise LocalError(f"{target.owner_id} is attached, but has no /etc/hosts of its own, so --rewrite-hosts failed")
+    addresses = [str(address).partition("/")[0] for address in response["addresses"]]
+    rewrite_hosts(target.hosts_file, addresses, [str(name).rstrip(".") for name in response["fqdns"]], extra_hosts)
 
 
 @click.command(epilog="Example: weave detach blue")
 @click.argument(
-    "words", nargs=-1, required=True, metavar="[ADDRESS]... CONTAINER", shell_complete=completion.known("attached")
+    "words",
+    nargs=-1,
+    required=True,
+    metavar="[ADDRESS]... CONTAINER",
+    shell_complete=completion.complete_from_report("attached"),
 )
 @click.option("--interface", metavar="NAME", help="Detach only this interface (all).")
-@printing
+@with_output_options
 def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
     """Detach a container, or remove some of its addresses, and print the removed addresses."""
     query: dict[str, str | list[str]] = {"addresses": _requests(words[:-1])}
     if interface is not None:
         query["interface"] = interface
     target = identify(words[-1])
-    removed = client().value("DELETE", "attachment", target.ident, query=query)
+    removed = client().value("DELETE", "attachment", target.owner_id, query=query)
     if target.netns is None and not _addresses(removed):
         if as_json:
             print_addresses(removed, as_json=True)
@@ -219,12 +232,12 @@ def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
     )
 
 
-def _print_removed(removed: object, nothing: str, *, as_json: bool) -> None:
+def _print_removed(removed: object, empty_warning: str, *, as_json: bool) -> None:
     """Print the removed addresses. Warn if there are none, because the argument may be mistyped."""
     if _addresses(removed) or as_json:
         print_addresses(removed, as_json=as_json)
         return
-    click.echo(f"weave: {nothing}", err=True)
+    click.echo(f"weave: {empty_warning}", err=True)
 
 
 def _addresses(removed: object) -> object:
@@ -236,7 +249,7 @@ def _addresses(removed: object) -> object:
 @click.argument("words", nargs=-1, metavar="[ADDRESS]...")
 @click.option("-h", "--fqdn", metavar="NAME", help="DNS name to register for the host.")
 @click.option("--without-masquerade", is_flag=True, help="Do not masquerade the outbound traffic of containers.")
-@printing
+@with_output_options
 def expose(words: Sequence[str], fqdn: str | None, without_masquerade: bool, as_json: bool) -> None:
     """Give this host addresses on the container network, and print them. The command is idempotent."""
     router = client()
@@ -245,14 +258,14 @@ def expose(words: Sequence[str], fqdn: str | None, without_masquerade: bool, as_
         "fqdn": None if fqdn is None else qualified(router, fqdn),
         "masquerade": not without_masquerade,
     }
-    with explained(router):
+    with explaining_delay(router):
         done = router.value("POST", "expose", body=body)
     print_addresses(done, as_json=as_json)
 
 
 @click.command(epilog="Example: weave hide")
 @click.argument("words", nargs=-1, metavar="[ADDRESS]...")
-@printing
+@with_output_options
 def hide(words: Sequence[str], as_json: bool) -> None:
     """Remove some or all of this host's addresses from the container network, and print the removed addresses."""
     removed = client().value("DELETE", "expose", query={"addresses": _requests(words)})

@@ -8,7 +8,7 @@ import click
 from weave.addresses import parse_address, parse_interface
 from weave.api.client import Client, Refused
 from weave.cli import completion
-from weave.cli.common import client, print_json, printing
+from weave.cli.common import client, print_json, with_output_options
 from weave.cli.containers.resolve import identify
 
 EXTERN = "weave:extern"
@@ -18,41 +18,53 @@ _LIKE_AN_ADDRESS = re.compile(r"\d+(\.\d+){3}(/.*)?|[0-9a-f]*:[0-9a-f]*:[0-9a-f:
 
 @click.command(name="dns-add", epilog="Example: weave dns-add 192.0.2.9 -h printer.weave.local")
 @click.argument(
-    "words", nargs=-1, required=True, metavar="[ADDRESS]... [CONTAINER]", shell_complete=completion.known("attached")
+    "words",
+    nargs=-1,
+    required=True,
+    metavar="[ADDRESS]... [CONTAINER]",
+    shell_complete=completion.complete_from_report("attached"),
 )
 @click.option("-h", "--fqdn", metavar="NAME", help="DNS name to register (the container's name).")
 def dns_add(words: Sequence[str], fqdn: str | None) -> None:
     """Register a DNS name for a container, or for arbitrary addresses."""
     router = client()
-    ident, addresses, name = _parse_arguments(words, fqdn)
+    owner_id, addresses, name = _parse_arguments(words, fqdn)
     if name is None:
         raise click.UsageError("the DNS name is missing; specify it with -h NAME")
     full = qualified(router, name)
-    for address in addresses or _addresses_of(router, ident):
-        router.call("PUT", "name", ident, address, body={"fqdn": full})
+    for address in addresses or _addresses_of(router, owner_id):
+        router.call("PUT", "name", owner_id, address, body={"fqdn": full})
 
 
 @click.command(name="dns-remove", epilog="Example: weave dns-remove 192.0.2.9 -h printer.weave.local")
 @click.argument(
-    "words", nargs=-1, required=True, metavar="[ADDRESS]... [CONTAINER]", shell_complete=completion.known("attached")
+    "words",
+    nargs=-1,
+    required=True,
+    metavar="[ADDRESS]... [CONTAINER]",
+    shell_complete=completion.complete_from_report("attached"),
 )
 @click.option(
-    "-h", "--fqdn", metavar="NAME", shell_complete=completion.known("names"), help="Remove only this name (all)."
+    "-h",
+    "--fqdn",
+    metavar="NAME",
+    shell_complete=completion.complete_from_report("names"),
+    help="Remove only this name (all).",
 )
 def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
     """Remove the DNS names of a container, or of arbitrary addresses."""
     router = client()
-    ident, addresses, _ = _parse_arguments(words, fqdn)
+    owner_id, addresses, _ = _parse_arguments(words, fqdn)
     query = {} if fqdn is None else {"fqdn": qualified(router, fqdn)}
     if not addresses:
-        router.call("DELETE", "name", ident, query=query)
+        router.call("DELETE", "name", owner_id, query=query)
     for address in addresses:
-        router.call("DELETE", "name", ident, address, query=query)
+        router.call("DELETE", "name", owner_id, address, query=query)
 
 
 @click.command(name="dns-lookup", epilog="Example: weave dns-lookup c1")
-@click.argument("name", shell_complete=completion.known("names"))
-@printing
+@click.argument("name", shell_complete=completion.complete_from_report("names"))
+@with_output_options
 def dns_lookup(name: str, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line. The weave domain is optional."""
     if not name.strip():
@@ -66,40 +78,40 @@ def dns_lookup(name: str, as_json: bool) -> None:
         click.echo(address)
 
 
-def _parse_arguments(words: Sequence[str], fqdn: str | None) -> tuple[str, list[str], str | None]:
+def _parse_arguments(arguments: Sequence[str], fqdn: str | None) -> tuple[str, list[str], str | None]:
     """Parse the arguments of `dns-add` or `dns-remove` into a container ID, IP addresses and a DNS name."""
-    addresses = [address_of(word) for word in words if is_address(word)]
-    others = [word for word in words if not is_address(word)]
-    if len(others) > 1 or (others and words[-1] != others[0]):
+    addresses = [address_of(word) for word in arguments if is_address(word)]
+    others = [word for word in arguments if not is_address(word)]
+    if len(others) > 1 or (others and arguments[-1] != others[0]):
         raise click.UsageError("invalid arguments: expected addresses, followed by at most one container")
     if others:
         target = identify(others[0])
-        return target.ident, addresses, fqdn or target.fqdn
+        return target.owner_id, addresses, fqdn or target.fqdn
     if fqdn is None:
         raise click.UsageError("the DNS name is missing; specify a container or -h NAME")
     return EXTERN, addresses, fqdn
 
 
-def is_address(word: str) -> bool:
+def is_address(argument: str) -> bool:
     """Return whether an argument has the form of an IP address, with or without a prefix length."""
-    return _LIKE_AN_ADDRESS.fullmatch(word) is not None
+    return _LIKE_AN_ADDRESS.fullmatch(argument) is not None
 
 
-def address_of(word: str) -> str:
+def address_of(argument: str) -> str:
     """Parse an address; raise `LocalError` if it is invalid."""
-    return str(parse_interface(word).ip if "/" in word else parse_address(word))
+    return str(parse_interface(argument).ip if "/" in argument else parse_address(argument))
 
 
-def _addresses_of(router: Client, ident: str) -> list[str]:
+def _addresses_of(router: Client, owner_id: str) -> list[str]:
     """Return the addresses of a container's interfaces, or its IPAM allocations if it is not attached."""
     try:
-        attached = router.value("GET", "attachment", ident)
+        attached = router.value("GET", "attachment", owner_id)
     except Refused as error:
         if error.reason != "not-found":
             raise
-        attached = [router.value("GET", "ip", ident)]
+        attached = [router.value("GET", "ip", owner_id)]
     assert isinstance(attached, list)
-    return [str(address).partition("/")[0] for each in attached for address in each["addresses"]]
+    return [str(address).partition("/")[0] for attachment in attached for address in attachment["addresses"]]
 
 
 @click.command(name="dns-args", epilog="Example: weave dns-args     (as in: docker run -d $(weave dns-args) nginx)")

@@ -19,7 +19,8 @@ def read_plugin_file(path: Path) -> Mapping[str, object]:
 
     If the configuration has no network name, use the name of the NetworkAttachmentDefinition, or else of the file.
     """
-    document, name = _document(path), re.sub(r"[^A-Za-z0-9_.-]+", "-", path.stem).strip("_.-") or "network"
+    document = _document(path)
+    name = re.sub(r"[^A-Za-z0-9_.-]+", "-", path.stem).strip("_.-") or "network"
     if document.get("kind") == NETWORK_DEFINITIONS.kind:
         name = text(metadata(document).get("name")) or name
         document = _embedded(path, text(mapping(document.get("spec")).get("config")))
@@ -57,9 +58,9 @@ def _embedded(path: Path, configuration: str) -> Mapping[str, object]:
             "configuration file instead"
         )
     try:
-        found = json.loads(configuration)
+        document = json.loads(configuration)
     except (ValueError, RecursionError) as exc:
         raise LocalError(f"spec.config in {path} is not JSON: {exc}") from exc
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise LocalError(f"spec.config in {path} should be a JSON object")
-    return found
+    return document

@@ -15,7 +15,7 @@ import subprocess
 
 from weave.api.client import NotRunning, Unreachable, decode_json, exchange
 from weave.api.http1 import HttpResponse, encode_request, request_path
-from weave.cli.containers.runtime_files import Target, find_by_files
+from weave.cli.containers.runtime_files import ContainerTarget, find_by_files
 from weave.errors import LocalError
 
 NAMED_NAMESPACES = ("/run/netns", "/var/run/netns")
@@ -31,66 +31,68 @@ _HOST_NAME = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?", re.IGNORECASE)
 """The pattern of a valid DNS label. A name with a dot would be in another domain."""
 
 
-def identify(word: str) -> Target:
+def identify(argument: str) -> ContainerTarget:
     """Resolve an argument to a container that may be stopped, for commands that need only the ID."""
-    return _resolve(word, []) or Target(word, None)
+    return _resolve(argument, []) or ContainerTarget(argument, None)
 
 
-def find(word: str) -> Target:
+def find(argument: str) -> ContainerTarget:
     """Resolve an argument to a running container; raise `LocalError` if there is none."""
     stopped: list[str] = []
-    found = _resolve(word, stopped)
-    if found is None:
+    target = _resolve(argument, stopped)
+    if target is None:
         skipped = f"; these runtimes are not running: {', '.join(stopped)}" if stopped else ""
         raise LocalError(
-            f"there is no container {word!r}: specify a network namespace (a path or an `ip netns` "
+            f"there is no container {argument!r}: specify a network namespace (a path or an `ip netns` "
             "name), a process (pid:4711), or a running container of Docker, Podman, nerdctl or "
             f"containerd{skipped}"
         )
-    if found.netns is None or not os.path.exists(found.netns):
-        raise LocalError(f"{word} is not running: it has no network namespace{_at(found.netns)}; start it first")
-    return found
+    if target.netns is None or not os.path.exists(target.netns):
+        raise LocalError(
+            f"{argument} is not running: it has no network namespace{_from_netns(target.netns)}; start it first"
+        )
+    return target
 
 
-def _at(netns: str | None) -> str:
+def _from_netns(netns: str | None) -> str:
     return f" at {netns}" if netns else ""
 
 
-def is_nameless(target: Target) -> bool:
+def is_nameless(target: ContainerTarget) -> bool:
     """Return whether the target is an `ip netns` namespace with a name that is not a valid DNS label."""
     return target.fqdn is None and target.netns is not None and os.path.dirname(target.netns) in NAMED_NAMESPACES
 
 
-def _resolve(word: str, stopped: list[str]) -> Target | None:
+def _resolve(argument: str, stopped: list[str]) -> ContainerTarget | None:
     """Resolve an argument to a container. Append the name of each runtime with a stale socket to `stopped`."""
-    if not word:
+    if not argument:
         raise LocalError("the name of the container is empty")
-    process = word.removeprefix("pid:")
-    if "/" in word:
-        return _by_path(os.path.normpath(word))
-    if process.isdecimal() and (word.startswith("pid:") or os.path.exists(f"/proc/{process}")):
+    process = argument.removeprefix("pid:")
+    if "/" in argument:
+        return _by_path(os.path.normpath(argument))
+    if process.isdecimal() and (argument.startswith("pid:") or os.path.exists(f"/proc/{process}")):
         return _by_path(f"/proc/{process}/ns/net")
     for directory in NAMED_NAMESPACES:
-        if os.path.exists(f"{directory}/{word}"):
-            return _by_path(f"{directory}/{word}")
+        if os.path.exists(f"{directory}/{argument}"):
+            return _by_path(f"{directory}/{argument}")
     for socket_path, runtime in _runtime_sockets().items():
         try:
-            found = _inspect(socket_path, runtime, word)
+            target = _inspect(socket_path, runtime, argument)
         except NotRunning:  # the socket still exists after its runtime has exited
             stopped.append(f"{runtime} ({socket_path})")
             continue
-        if found is not None:
-            return found
-    return find_by_files(word) or _inspect_with_podman(word)
+        if target is not None:
+            return target
+    return find_by_files(argument) or _inspect_with_podman(argument)
 
 
-def _by_path(path: str) -> Target:
+def _by_path(path: str) -> ContainerTarget:
     if match := _PROCESS.fullmatch(path):
-        return Target(f"pid:{match[1]}", path)
+        return ContainerTarget(f"pid:{match[1]}", path)
     directory, _, name = path.rpartition("/")
     if directory in NAMED_NAMESPACES:
-        return Target(name, path, name if _HOST_NAME.fullmatch(name) else None)
-    return Target(path.strip("/").replace("/", "_"), path)
+        return ContainerTarget(name, path, name if _HOST_NAME.fullmatch(name) else None)
+    return ContainerTarget(path.strip("/").replace("/", "_"), path)
 
 
 def _runtime_sockets() -> dict[str, str]:
@@ -104,47 +106,49 @@ def _runtime_sockets() -> dict[str, str]:
     return {path: runtime for path, runtime in sockets.items() if os.path.exists(path)}
 
 
-def _inspect(socket_path: str, runtime: str, word: str) -> Target | None:
+def _inspect(socket_path: str, runtime: str, argument: str) -> ContainerTarget | None:
     """Inspect a container through Docker's API; return None if the runtime has no such container."""
-    response = _query(socket_path, runtime, f"container {word}", word, "json")
+    response = _query(socket_path, runtime, f"container {argument}", argument, "json")
     if response.status == 404:
         return None
     where = f"{runtime} ({socket_path})"
     container = decode_json(response)
     if response.status != 200 or not isinstance(container, dict):
         raise LocalError(
-            f"{where} cannot inspect container {word}: status {response.status}, {response.text.strip()[:200]}"
+            f"{where} cannot inspect container {argument}: status {response.status}, {response.text.strip()[:200]}"
         )
     try:
         return _from_runtime(container)
     except (KeyError, TypeError) as exc:
-        raise LocalError(f"cannot read the response of {where} for container {word}: field {exc} is missing") from exc
+        raise LocalError(
+            f"cannot read the response of {where} for container {argument}: field {exc} is missing"
+        ) from exc
 
 
 def running_names() -> list[str]:
     """Return the names of this host's containers and network namespaces. Ignore runtimes that do not respond."""
-    found = {name for directory in NAMED_NAMESPACES if os.path.isdir(directory) for name in os.listdir(directory)}
+    names = {name for directory in NAMED_NAMESPACES if os.path.isdir(directory) for name in os.listdir(directory)}
     for socket_path, runtime in _runtime_sockets().items():
         with contextlib.suppress(LocalError, KeyError, TypeError, ValueError):
             listed = json.loads(_query(socket_path, runtime, "its containers", "json").text)
-            found.update(name.removeprefix("/") for container in listed for name in container["Names"])
-    return sorted(found)
+            names.update(name.removeprefix("/") for container in listed for name in container["Names"])
+    return sorted(names)
 
 
-def _query(socket_path: str, runtime: str, what: str, *words: str) -> HttpResponse:
+def _query(socket_path: str, runtime: str, api_path: str, *arguments: str) -> HttpResponse:
     """Send a request to a container runtime with Docker API version `API_VERSION`.
 
     If the runtime rejects that version, retry with the version that its error message names.
     """
-    response = _request(socket_path, runtime, what, API_VERSION, *words)
+    response = _request(socket_path, runtime, api_path, API_VERSION, *arguments)
     if response.status == 400:
         named = [version for version in _VERSION.findall(response.text) if version != API_VERSION]
-        response = _request(socket_path, runtime, what, named[0], *words) if named else response
+        response = _request(socket_path, runtime, api_path, named[0], *arguments) if named else response
     return response
 
 
-def _request(socket_path: str, runtime: str, what: str, version: str, *words: str) -> HttpResponse:
-    path = request_path(f"v{version}", "containers", *words)
+def _request(socket_path: str, runtime: str, api_path: str, version: str, *arguments: str) -> HttpResponse:
+    path = request_path(f"v{version}", "containers", *arguments)
     request = encode_request("GET", path, accept="application/json", content_type=None, body=b"")
     try:
         return exchange(socket_path, request, RUNTIME_TIMEOUT_S)
@@ -153,18 +157,18 @@ def _request(socket_path: str, runtime: str, what: str, version: str, *words: st
     except Unreachable as exc:
         reason = "no permission" if isinstance(exc.__cause__, PermissionError) else str(exc.__cause__) or "no response"
         raise LocalError(
-            f"cannot query {runtime} at {socket_path} for {what}: {reason}; specify the "
+            f"cannot query {runtime} at {socket_path} for {api_path}: {reason}; specify the "
             "container as pid:NUMBER, or run this command as root"
         ) from exc
 
 
-def _inspect_with_podman(word: str) -> Target | None:
+def _inspect_with_podman(argument: str) -> ContainerTarget | None:
     """Inspect a container with the `podman` command, because Podman usually runs without a socket."""
-    if word.startswith("-") or shutil.which("podman") is None or not os.path.isdir(PODMAN_STATE):
+    if argument.startswith("-") or shutil.which("podman") is None or not os.path.isdir(PODMAN_STATE):
         return None
     try:
         done = subprocess.run(
-            ["podman", "container", "inspect", word],
+            ["podman", "container", "inspect", argument],
             capture_output=True,
             text=True,
             check=False,
@@ -173,14 +177,22 @@ def _inspect_with_podman(word: str) -> Target | None:
         described = json.loads(done.stdout) if done.returncode == 0 else []
         return _from_runtime(described[0]) if described else None
     except (subprocess.TimeoutExpired, ValueError, KeyError, TypeError, IndexError) as exc:
-        raise LocalError(f"`podman container inspect {word}` failed: {exc!r}") from exc
+        raise LocalError(f"`podman container inspect {argument}` failed: {exc!r}") from exc
 
 
-def _from_runtime(container: dict[str, dict[str, object]]) -> Target:
-    ident, config, process = str(container["Id"]), container["Config"], container["State"]["Pid"]
-    host_name, domain = str(config.get("Hostname") or ""), str(config.get("Domainname") or "")
-    is_own_name = bool(host_name) and (bool(domain) or not ident.startswith(host_name))
+def _from_runtime(container: dict[str, dict[str, object]]) -> ContainerTarget:
+    owner_id = str(container["Id"])
+    config = container["Config"]
+    process = container["State"]["Pid"]
+    host_name = str(config.get("Hostname") or "")
+    domain = str(config.get("Domainname") or "")
+    is_own_name = bool(host_name) and (bool(domain) or not owner_id.startswith(host_name))
     name = str(container.get("Name") or "").strip("/")
-    fqdn = f"{host_name}.{domain}".strip(".") if is_own_name else name if _HOST_NAME.fullmatch(name) else None
+    if is_own_name:
+        fqdn = f"{host_name}.{domain}".strip(".")
+    elif _HOST_NAME.fullmatch(name):
+        fqdn = name
+    else:
+        fqdn = None
     netns = f"/proc/{process}/ns/net" if process else None
-    return Target(ident, netns, fqdn, str(container.get("HostsPath") or "") or None)
+    return ContainerTarget(owner_id, netns, fqdn, str(container.get("HostsPath") or "") or None)

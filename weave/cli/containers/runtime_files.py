@@ -22,10 +22,10 @@ MAX_FILE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class ContainerTarget:
     """The container that a command-line argument refers to."""
 
-    ident: str
+    owner_id: str
     netns: str | None
     """The path of the container's network namespace; None if the namespace does not exist or is unknown."""
     fqdn: str | None = None
@@ -34,16 +34,16 @@ class Target:
     """The host path of the container's /etc/hosts; None for a bare network namespace."""
 
 
-def find_by_files(word: str) -> Target | None:
+def find_by_files(argument: str) -> ContainerTarget | None:
     """Return the container with this name or id, None if no runtime has a file for it."""
-    if not word.replace("-", "").replace("_", "").replace(".", "").isalnum():
+    if not argument.replace("-", "").replace("_", "").replace(".", "").isalnum():
         return None
-    ident = _nerdctl_id(word) or word
-    found = dict((*_containerd(ident), *_oci(ident)))
-    if len(found) > 1:
-        raise LocalError(f"{word} is ambiguous: it matches {' and '.join(sorted(found))}; use the full ID")
-    for target, process in found.items():
-        return Target(target, f"/proc/{process}/ns/net")
+    owner_id = _nerdctl_id(argument) or argument
+    pids = dict((*_containerd(owner_id), *_oci(owner_id)))
+    if len(pids) > 1:
+        raise LocalError(f"{argument} is ambiguous: it matches {' and '.join(sorted(pids))}; use the full ID")
+    for target, process in pids.items():
+        return ContainerTarget(target, f"/proc/{process}/ns/net")
     return None
 
 
@@ -53,16 +53,16 @@ def _nerdctl_id(name: str) -> str | None:
     return None
 
 
-def _containerd(ident: str) -> Iterator[tuple[str, int]]:
-    for directory in _named(CONTAINERD_TASKS, "*/", ident):
+def _containerd(owner_id: str) -> Iterator[tuple[str, int]]:
+    for directory in _named(CONTAINERD_TASKS, "*/", owner_id):
         process = _read(directory / "init.pid").strip()
         if process.isdecimal():
             yield directory.name, int(process)
 
 
-def _oci(ident: str) -> Iterator[tuple[str, int]]:
+def _oci(owner_id: str) -> Iterator[tuple[str, int]]:
     for place, file, key in OCI_STATES:
-        for directory in _named(place, "", ident):
+        for directory in _named(place, "", owner_id):
             try:
                 process = json.loads(_read(directory / file)).get(key)
             except (ValueError, RecursionError, AttributeError):
@@ -71,13 +71,14 @@ def _oci(ident: str) -> Iterator[tuple[str, int]]:
                 yield directory.name, process
 
 
-def _named(place: Path, above: str, ident: str) -> list[Path]:
-    """Return the state directories of the containers whose ID is, or starts with, `ident`.
+def _named(directory: Path, parent_pattern: str, owner_id: str) -> list[Path]:
+    """Return the state directories of the containers whose ID is, or starts with, `owner_id`.
 
-    `place` is a runtime's state directory. `above` is a glob for the directories between `place` and the ID.
+    `directory` is a runtime's state directory. `parent_pattern` is a glob for the directories between `directory` and
+    the ID.
     """
-    pattern = f"{above}{ident}*" if len(ident) >= MIN_ID_CHARACTERS else f"{above}{ident}"
-    return sorted(path for path in place.glob(pattern) if path.is_dir())
+    pattern = f"{parent_pattern}{owner_id}*" if len(owner_id) >= MIN_ID_CHARACTERS else f"{parent_pattern}{owner_id}"
+    return sorted(path for path in directory.glob(pattern) if path.is_dir())
 
 
 def _read(path: Path) -> str:

@@ -17,7 +17,7 @@ from weave.api.legacy_text import complete
 from weave.api.text.check import render_check
 from weave.api.trace import WARNING, join_message
 from weave.cli import completion
-from weave.cli.common import client, print_json, printing, terminal
+from weave.cli.common import client, print_json, terminal, with_output_options
 from weave.cli.diagnosis.liveness import check_without_router, diagnose_router
 from weave.cli.diagnosis.trace import query_path
 from weave.cli.watch import watch
@@ -75,8 +75,8 @@ def _run(command: str) -> bool:
 
 
 @click.command(epilog="Example: weave check web db tcp/5432")
-@click.argument("source", metavar="[FROM", required=False, shell_complete=completion.known("ends"))
-@click.argument("destination", metavar="TO", required=False, shell_complete=completion.known("ends"))
+@click.argument("source", metavar="[FROM", required=False, shell_complete=completion.complete_from_report("ends"))
+@click.argument("destination", metavar="TO", required=False, shell_complete=completion.complete_from_report("ends"))
 @click.argument("port", metavar="[PROTOCOL/PORT]]", required=False)
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Repeat the check every 2 s, until ctrl-c.")
 @click.option(
@@ -92,7 +92,7 @@ def _run(command: str) -> bool:
     is_flag=True,
     help="Offer to run the fix of each finding, if the fix is safe. Then check again.",
 )
-@printing
+@with_output_options
 def check(
     source: str | None,
     destination: str | None,

@@ -10,7 +10,7 @@ If the output is not a terminal, each finding is one line (`weave.api.text.check
 from collections.abc import Iterable
 
 from weave.api.check import LABELS, CheckReport, FindingReport
-from weave.api.text.check import tried
+from weave.api.text.check import probe_lines
 from weave.api.trace import WARNING
 from weave.cli.tables import Screen
 
@@ -31,7 +31,7 @@ def render_page(report: CheckReport, screen: Screen) -> str:
         lines += finding_lines(item, screen, headline)
         headline = ""
     for path in report["Paths"]:
-        lines += ["", *(screen.paint(text, "faint") for text in tried(path))]
+        lines += ["", *(screen.paint(text, "faint") for text in probe_lines(path))]
     return "".join(f"{line}\n" for line in lines)
 
 

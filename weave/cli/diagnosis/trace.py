@@ -10,9 +10,9 @@ from weave.api.client import Refused
 from weave.api.legacy_text import complete_trace
 from weave.api.trace import DIRECTIONS, SYMBOLS, broken, render_trace
 from weave.cli import completion
-from weave.cli.common import client, print_json, printing
+from weave.cli.common import client, print_json, with_output_options
 from weave.cli.containers.resolve import identify
-from weave.cli.policy.controller import npc_option, running
+from weave.cli.policy.controller import loaded_cluster, npc_option
 from weave.errors import LocalError, WeaveError
 
 if TYPE_CHECKING:
@@ -23,11 +23,11 @@ DEFAULT_PORT = "tcp/80"
 
 
 @click.command(epilog="Example: weave trace web db tcp/5432")
-@click.argument("source", metavar="FROM", shell_complete=completion.known("ends"))
-@click.argument("destination", metavar="TO", shell_complete=completion.known("ends"))
+@click.argument("source", metavar="FROM", shell_complete=completion.complete_from_report("ends"))
+@click.argument("destination", metavar="TO", shell_complete=completion.complete_from_report("ends"))
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
 @npc_option
-@printing
+@with_output_options
 def trace(source: str, destination: str, port: str | None, npc_socket: str, as_json: bool) -> None:
     """Inspect the path between two endpoints in both directions, without sending packets.
 
@@ -35,7 +35,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     accepts), a peer, or `host` for this host. Policy is evaluated for PROTOCOL/PORT (default tcp/80). To send probes,
     use `weave check FROM TO`. The exit status is 1 if something is broken.
     """
-    from weave.npc.explain.ends import parse_port
+    from weave.npc.explain.endpoints import parse_port
 
     protocol = parse_port(port or DEFAULT_PORT)
     result = complete_trace(query_path("trace", source, destination, port))
@@ -86,17 +86,17 @@ def _request(operation: str, source: str, destination: str, port: str | None) ->
 
 def _identified(arg: str) -> str:
     """Resolve an argument to a local container ID; return pod names and unknown names unchanged."""
-    return arg if "/" in arg and not arg.startswith("/") else identify(arg).ident
+    return arg if "/" in arg and not arg.startswith("/") else identify(arg).owner_id
 
 
 def _policy(result: "TraceReport", port: str, protocol: "tuple[Protocol | None, int]", npc_socket: str) -> "StepReport":
     """Return the verdict of network policy, or a warning if the policy controller does not respond."""
     from weave.npc.explain.connection import denial
-    from weave.npc.explain.ends import find_connections
+    from weave.npc.explain.endpoints import find_connections
     from weave.npc.policy.matching import Policies
 
     try:
-        policies = Policies(running(npc_socket))
+        policies = Policies(loaded_cluster(npc_socket))
     except WeaveError as exc:
         return codes.NPC_UNRESPONSIVE.step(error=exc)
     [connection] = find_connections(policies, result["From"]["Address"], result["To"]["Address"], protocol)

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from weave.cli.common import client, print_json, printing
+from weave.cli.common import client, print_json, with_output_options
 
 if TYPE_CHECKING:
     from weave.api.vip import DrainReport
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 @click.command(epilog="Example: weave drain   (after the maintenance: weave drain --undo)")
 @click.option("--undo", is_flag=True, help="Put this host back into service.")
-@printing
+@with_output_options
 def drain(undo: bool, as_json: bool) -> None:
     """Move service traffic off this host before maintenance.
 

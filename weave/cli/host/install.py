@@ -75,7 +75,7 @@ def _install(peers: Sequence[str], root: Path) -> None:
     if peers and root == Path("/"):
         _connect_running_router(peers)
     program = _command_name(package, root)
-    start = start_command(files.router_words(root), root, has_systemd=files.has_systemd(root), program=program)
+    start = start_command(files.router_arguments(root), root, has_systemd=files.has_systemd(root), program=program)
     _print_next_steps(next_steps(peers, start=start, program=program))
 
 
@@ -107,7 +107,7 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
         files.check_host(package)
     membership = find_membership(Client() if root == Path("/") else None, files.database(root))
     network = joining.fetch_settings(
-        host, read_token(host), {joining.JOINING_PEER: "" if membership is None else membership.me}
+        host, read_token(host), {joining.JOINING_PEER: "" if membership is None else membership.local_peer}
     )
     if membership is not None:
         membership.require_peer(network.inviter, host)
@@ -124,7 +124,9 @@ def _join(host: str, peers: Sequence[str], root: Path) -> None:
         files.start()
         click.echo(f"started the service weave, which joins the network of {host}; `weave status` lists the hosts")
     else:
-        start = start_command(files.router_words(root), root, has_systemd=False, program=_command_name(package, root))
+        start = start_command(
+            files.router_arguments(root), root, has_systemd=False, program=_command_name(package, root)
+        )
         _print_next_steps([f"Start it: {start}"])
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Client, Refused, Unreachable
-from weave.cli.common import client, print_json, printing, socket_path
+from weave.cli.common import client, print_json, socket_path, with_output_options
 from weave.cli.diagnosis.liveness import log_files
 from weave.cli.removed_commands import advice_for_option
 from weave.config.options import build_parser
@@ -64,11 +64,11 @@ class _WithRouterOptions(click.Command):
         """Offer the options of this command and of `weave router` as shell completions."""
         from click.shell_completion import CompletionItem
 
-        found = super().shell_complete(ctx, incomplete)
+        completions = super().shell_complete(ctx, incomplete)
         if not incomplete.startswith("-"):
-            return found
-        known = {item.value for item in found}
-        return found + [
+            return completions
+        known = {completion.value for completion in completions}
+        return completions + [
             CompletionItem(word, help=action.help)
             for action in build_parser()._actions
             if action.help != argparse.SUPPRESS
@@ -83,9 +83,9 @@ def _help_row(action: argparse.Action) -> tuple[str, str]:
     return ", ".join(action.option_strings) + value, (action.help or "") % {"default": action.default}
 
 
-def _usage_error(sentence: str) -> int:
+def _usage_error(message: str) -> int:
     """Print one line on standard error; return the exit status for wrong usage."""
-    click.echo(f"weave: {sentence}", err=True)
+    click.echo(f"weave: {message}", err=True)
     return 2
 
 
@@ -114,7 +114,7 @@ def router(words: Sequence[str]) -> None:
     metavar="FILE",
     help="Log file of the router (router.log in the state directory).",
 )
-@printing
+@with_output_options
 def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
     """Start the router of this host in the background, wait until it is ready, and print its peer name.
 
@@ -176,8 +176,8 @@ def _next_steps(settings: Settings) -> str:
     return f"{join}Attach a container: `weave attach CONTAINER`. Show the status: `weave status`."
 
 
-def _command(words: Sequence[str]) -> list[str]:
-    return [sys.executable, "-P", "-m", "weave.router", *words]  # -P: do not import from the current directory
+def _command(arguments: Sequence[str]) -> list[str]:
+    return [sys.executable, "-P", "-m", "weave.router", *arguments]  # -P: do not import from the current directory
 
 
 def _environment(secret: str | None) -> dict[str, str]:
@@ -335,9 +335,9 @@ def _warn_of_docker_networks(settings: Settings) -> None:
         return
     names = " ".join(
         sorted(
-            str(item.get("Name"))
-            for item in (listed if isinstance(listed, list) else ())
-            if isinstance(item, dict) and str(item.get("Driver")).startswith("weave")
+            str(network.get("Name"))
+            for network in (listed if isinstance(listed, list) else ())
+            if isinstance(network, dict) and str(network.get("Driver")).startswith("weave")
         )
     )
     if names:
@@ -363,12 +363,12 @@ def _remove_directories(settings: Settings) -> None:
                 place.rmdir()
 
 
-def _wipe_stopped(words: Sequence[str]) -> None:
+def _wipe_stopped(arguments: Sequence[str]) -> None:
     """Run `weave router --wipe` to remove a stopped router's devices, rules and state, and print what was removed."""
     environment = _environment(None)
-    settings = parse_settings(words, environment)
+    settings = parse_settings(arguments, environment)
     done = subprocess.run(
-        _command(["--wipe", *words]),
+        _command(["--wipe", *arguments]),
         env=environment,
         stdin=subprocess.DEVNULL,
         capture_output=True,

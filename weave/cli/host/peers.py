@@ -7,8 +7,8 @@ import click
 
 from weave.api.client import Refused
 from weave.cli import completion
-from weave.cli.allocation_wait import explained
-from weave.cli.common import client, print_json, printing
+from weave.cli.allocation_wait import explaining_delay
+from weave.cli.common import client, print_json, with_output_options
 from weave.errors import LocalError
 
 PRIME_ROUND_S = 60
@@ -26,28 +26,30 @@ def connect(peers: Sequence[str], replace: bool) -> None:
 
 
 @click.command(epilog="Example: weave invite | ssh host2 weave install --join host1")
-@printing
+@with_output_options
 def invite(as_json: bool) -> None:
     """Print a token with which another host can join the network, and the command to run on that host.
 
     The token is a secret. It works once, and expires in 10 minutes.
     """
-    found = client().value("POST", "invite")
-    assert isinstance(found, dict)
+    invitation = client().value("POST", "invite")
+    assert isinstance(invitation, dict)
     if as_json:
-        print_json(found)
+        print_json(invitation)
     else:
-        id_ = f" (ID {found['id']})" if "id" in found else ""  # an older router sends no ID
+        id_ = f" (ID {invitation['id']})" if "id" in invitation else ""  # an older router sends no ID
         click.echo(
-            f"On the other host, run `weave install --join {found['host']}` and enter this token{id_} within "
-            f"{found['valid_s'] // 60} minutes: {found['token']}"
+            f"On the other host, run `weave install --join {invitation['host']}` and enter this token{id_} within "
+            f"{invitation['valid_s'] // 60} minutes: {invitation['token']}"
         )
-    if not found["has_password"]:
+    if not invitation["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
 
 
 @click.command(epilog="Example: weave forget 192.0.2.7")
-@click.argument("peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.known("targets"))
+@click.argument(
+    "peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.complete_from_report("targets")
+)
 def forget(peers: Sequence[str]) -> None:
     """Stop connecting to peers. Established connections are kept."""
     router = client()
@@ -60,8 +62,10 @@ def forget(peers: Sequence[str]) -> None:
 
 
 @click.command(epilog="Example: weave rmpeer h2   (only if h2 is permanently dead; prefer `weave reset` on h2)")
-@click.argument("peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.known("hosts"))
-@printing
+@click.argument(
+    "peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.complete_from_report("hosts")
+)
+@with_output_options
 def rmpeer(peers: Sequence[str], as_json: bool) -> None:
     """Take over the address space of permanently dead peers. PEER is a peer name or a nickname."""
     errors: list[Refused] = []
@@ -89,11 +93,11 @@ def rmpeer(peers: Sequence[str], as_json: bool) -> None:
 def prime(timeout: int | None) -> None:
     """Wait until the peers have agreed how to divide the address range."""
     deadline = None if timeout is None else time.monotonic() + timeout
-    with explained(client(), "the division of the address range"):
-        _wait_for_division(deadline, timeout)
+    with explaining_delay(client(), "the division of the address range"):
+        _wait_for_ipam(deadline, timeout)
 
 
-def _wait_for_division(deadline: float | None, timeout: int | None) -> None:
+def _wait_for_ipam(deadline: float | None, timeout: int | None) -> None:
     while True:
         left = PRIME_ROUND_S if deadline is None else min(PRIME_ROUND_S, round(deadline - time.monotonic()))
         wait = max(1, left)

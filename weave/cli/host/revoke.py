@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, client, print_json, printing
+from weave.cli.common import CommandGroup, client, print_json, with_output_options
 from weave.errors import EnvironmentFailure, LocalError
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ REVOKE_TIMEOUT_S = 40.0
 
 
 @click.command(epilog="Example: weave revoke host3")
-@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.known("hosts"))
+@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.complete_from_report("hosts"))
 @click.option("--cluster", metavar="NAME", help="Revoke all hosts of this cluster, and remove it from the network.")
 @click.option(
     "--keep",
@@ -29,7 +29,7 @@ REVOKE_TIMEOUT_S = 40.0
 )
 @click.option("--dry-run", is_flag=True, help="Only show which hosts would get the new password.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@printing
+@with_output_options
 def revoke(
     peers: Sequence[str], cluster: str | None, keep: Sequence[str], dry_run: bool, yes: bool, as_json: bool
 ) -> None:
@@ -100,7 +100,7 @@ def invitations() -> None:
 
 
 @invitations.command(name="ls", epilog="Example: weave invitations ls")
-@printing
+@with_output_options
 def list_(as_json: bool) -> None:
     """List the invitations of this host that are neither used nor expired, the oldest first."""
     if as_json:

@@ -12,9 +12,9 @@ import click
 
 from weave.api.client import Refused, Unreachable
 from weave.cli import completion
-from weave.cli.common import client, print_json, printing
+from weave.cli.common import client, print_json, with_output_options
 from weave.cli.policy.backends import expand_services
-from weave.cli.policy.controller import query_controller, running
+from weave.cli.policy.controller import loaded_cluster, query_controller
 from weave.cli.policy.manifests import before_and_after, cluster_of, parsed, read_data, warn
 from weave.cli.policy.options import controller_socket, namespace_option
 from weave.errors import LocalError
@@ -22,9 +22,9 @@ from weave.errors import LocalError
 if TYPE_CHECKING:
     from weave.api.flows import FlowReport, FlowsReport
     from weave.api.policy_change import PolicyChangeReport
-    from weave.cli.policy.flow_history import FlowHistory
+    from weave.cli.policy.flow_history import CollectedFlows
     from weave.cli.policy.pending_change import WatchedChange
-    from weave.npc.policy.model import Cluster
+    from weave.npc.policy.model import ClusterSnapshot
     from weave.npc.source.files import FileContents
 
 POLL_INTERVAL_S = 0.5
@@ -46,7 +46,7 @@ RECORDED = "1h"
     "--deny",
     multiple=True,
     metavar="WORD",
-    shell_complete=completion.known("ends"),
+    shell_complete=completion.complete_from_report("ends"),
     help="Require that the policies deny this client or server, and do not roll back because of that. Repeatable.",
 )
 @click.option(
@@ -62,7 +62,7 @@ RECORDED = "1h"
     help="Credentials for changing policies in Kubernetes (KUBECONFIG, ~/.kube/config).",
 )
 @namespace_option
-@printing
+@with_output_options
 def apply(
     files: Sequence[Path],
     watch: str,
@@ -90,10 +90,10 @@ def apply(
     desired = cluster_of(changes)
     if not desired.policies and not desired.cluster_policies:
         raise LocalError(f"there is no policy in {', '.join(map(str, files))}")
-    before = running(controller_socket())
+    before = loaded_cluster(controller_socket())
     contents, access = _destinations(policy_dir, kubeconfig, data, changes)
     record = read_flow_history(RECORDED)
-    for gap in record.gaps:
+    for gap in record.gap_warnings:
         warn(gap)
     if not record.flows:
         warn("no connections were recorded in the last hour, so broken traffic will not trigger a rollback")
@@ -148,7 +148,11 @@ def _destinations(
 
 
 def _watch(
-    change: "WatchedChange", before: "Cluster", desired: "Cluster", record: "FlowHistory", watch_s: int
+    change: "WatchedChange",
+    before: "ClusterSnapshot",
+    desired: "ClusterSnapshot",
+    history: "CollectedFlows",
+    watch_s: int,
 ) -> "Sequence[FlowReport]":
     """Poll for previously used connections that the new policies deny; return the first such flows found.
 
@@ -165,25 +169,25 @@ def _watch(
                     f"rolled back, because weave-npc did not enforce the policies within {ENFORCE_S:g} s; "
                     "`weave policy status` may show why"
                 )
-        denied_flows = refused_by_change(before, record.flows, _denied(change.age_s), record.owners)
+        denied_flows = refused_by_change(before, history.flows, _denied(change.age_s), history.owners)
         if denied_flows or change.age_s >= watch_s:
             return denied_flows
     return ()
 
 
-def _is_enforced(before: "Cluster", desired: "Cluster") -> bool:
+def _is_enforced(before: "ClusterSnapshot", desired: "ClusterSnapshot") -> bool:
     """Return whether the policy controller has loaded the `desired` policies.
 
     A policy also counts as loaded if it merely differs from its version in `before`, because the Kubernetes API server
     may have normalised the policy.
     """
     try:
-        now = running(controller_socket())
+        now = loaded_cluster(controller_socket())
     except Unreachable:  # the controller is restarting
         return False
     return all(
-        now.policies.get(key) == one or now.policies.get(key) != before.policies.get(key)
-        for key, one in desired.policies.items()
+        now.policies.get(key) == policy or now.policies.get(key) != before.policies.get(key)
+        for key, policy in desired.policies.items()
     ) and all(
         now.cluster_policies.get(name) == policy or now.cluster_policies.get(name) != before.cluster_policies.get(name)
         for name, policy in desired.cluster_policies.items()
@@ -194,10 +198,10 @@ def _denied(since_s: float) -> "list[FlowReport]":
     """Return the connections that were denied in the last `since_s` seconds; empty while the router restarts."""
     query = {"denied": "true", "since": str(int(since_s) + 1)}
     try:
-        found = cast("FlowsReport", client().value("GET", "flows", query=query))
+        flows_report = cast("FlowsReport", client().value("GET", "flows", query=query))
     except (Unreachable, Refused):
         return []
-    return [flow for flow in found["Flows"] if flow["SecondsAgo"] <= since_s]
+    return [flow for flow in flows_report["Flows"] if flow["SecondsAgo"] <= since_s]
 
 
 def _print_outcome(
@@ -210,10 +214,10 @@ def _print_outcome(
     as_json: bool,
 ) -> None:
     """Print the outcome of a policy change; raise `LocalError` if the change was rolled back."""
-    from weave.api.text.formatting import port_words
+    from weave.api.text.formatting import format_port
 
     lines = [
-        f"{flow['From']['Name']} → {flow['To']['Name']} {port_words(flow['Protocol'], flow['Port'])} was denied "
+        f"{flow['From']['Name']} → {flow['To']['Name']} {format_port(flow['Protocol'], flow['Port'])} was denied "
         f"by {flow['Policy']}"
         for flow in denied_flows
     ]

@@ -11,78 +11,82 @@ if TYPE_CHECKING:
     from weave.api.services import ServiceReport
 
 
-def backend_of(word: str, port: str | None) -> tuple[str, str | None]:
+def backend_of(argument: str, port: str | None) -> tuple[str, str | None]:
     """Resolve a service name and port to the IP and target port of one backend.
 
-    If `word` does not name a service, return `word` and `port` unchanged.
+    If `argument` does not name a service, return `argument` and `port` unchanged.
     """
     from weave.api.services import find_port
     from weave.errors import LocalError
-    from weave.npc.explain.ends import parse_port
+    from weave.npc.explain.endpoints import parse_port
 
-    service = _find(_services(), word)
+    service = _find(_services(), argument)
     if service is None:
-        return word, port
+        return argument, port
     backends = sorted(service["Backends"], key=lambda row: row["State"] != "up")
     if not backends:
         raise LocalError(f"the service {service['Name']} has no backends; `weave service ls` shows its selector")
     protocol, number = (None, 0) if port is None else parse_port(port)
     if protocol is None and port is not None:
         return backends[0]["Address"], port
-    found = find_port(service, "" if protocol is None else protocol.value.lower(), number)
-    return backends[0]["Address"], f"{found.protocol}/{found.target}"
+    service_port = find_port(service, "" if protocol is None else protocol.value.lower(), number)
+    return backends[0]["Address"], f"{service_port.protocol}/{service_port.target}"
 
 
-def joined_address(word: str, *, prefers_ipv6: bool) -> str:
+def joined_address(argument: str, *, prefers_ipv6: bool) -> str:
     """Resolve the name of a container in another cluster to its IP. Return any other argument unchanged.
 
-    Raise `LocalError` if `word` names an imported service, or an unknown container of another cluster.
+    Raise `LocalError` if `argument` names an imported service, or an unknown container of another cluster.
     """
     from weave.addresses import ip_address, is_address
     from weave.api.clusters import joined_cluster_at
     from weave.api.text.names import diagnose_name, joined_cluster_of
     from weave.errors import LocalError
 
-    if is_address(word) or "/" in word or not (clusters := (report := client().report()).get("Clusters")):
-        return word
+    if is_address(argument) or "/" in argument or not (clusters := (report := client().report()).get("Clusters")):
+        return argument
     try:
-        addresses = cast("dict[str, list[str]]", client().value("GET", "lookup", word))["addresses"]
+        addresses = cast("dict[str, list[str]]", client().value("GET", "lookup", argument))["addresses"]
     except Refused as exc:
-        if joined_cluster_of(report, word):
-            raise LocalError(diagnose_name(report, word).sentences[0]) from exc
-        return word
+        if joined_cluster_of(report, argument):
+            raise LocalError(diagnose_name(report, argument).messages[0]) from exc
+        return argument
     address = min(addresses, key=lambda text: (":" in text) != prefers_ipv6)
     if joined_cluster_at(clusters, ip_address(address)):
         return address
     for service in cast("ImportsReport", client().value("GET", "imports"))["Services"]:
         if address in service["Addresses"]:
             raise LocalError(
-                f"{word} is the imported service {service['Name']}, and policy applies to its backends; "
+                f"{argument} is the imported service {service['Name']}, and policy applies to its backends; "
                 "specify the name or the IP of a backend"
             )
-    return word
+    return argument
 
 
-def expand_services(words: Sequence[str]) -> list[str]:
+def expand_services(arguments: Sequence[str]) -> list[str]:
     """Replace each service by the names and addresses of its backends."""
     from weave.api.services import containers_of
 
-    services = _services() if words else []
-    found = [(word, _find(services, word)) for word in words]
-    return [each for word, service in found for each in ([word] if service is None else sorted(containers_of(service)))]
+    services = _services() if arguments else []
+    resolved = [(word, _find(services, word)) for word in arguments]
+    return [
+        backend
+        for word, service in resolved
+        for backend in ([word] if service is None else sorted(containers_of(service)))
+    ]
 
 
-def selector_of(word: str) -> str:
+def selector_of(argument: str) -> str:
     """Resolve a service name to its backend selector. Return any other argument unchanged."""
-    service = _find(_services(), word) if word else None
-    return word if service is None else service["Of"].removeprefix("label:")
+    service = _find(_services(), argument) if argument else None
+    return argument if service is None else service["Of"].removeprefix("label:")
 
 
-def _find(services: "Sequence[ServiceReport]", word: str) -> "ServiceReport | None":
+def _find(services: "Sequence[ServiceReport]", argument: str) -> "ServiceReport | None":
     from weave.api.services import find_service
     from weave.config.options import DEFAULT_DNS_DOMAIN
 
-    return find_service(services, word, DEFAULT_DNS_DOMAIN)
+    return find_service(services, argument, DEFAULT_DNS_DOMAIN)
 
 
 def _services() -> "list[ServiceReport]":

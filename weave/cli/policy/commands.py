@@ -14,7 +14,7 @@ import click
 
 from weave.addresses import ip_address
 from weave.cli import completion
-from weave.cli.common import CommandGroup, extras, print_json, printing, terminal
+from weave.cli.common import CommandGroup, print_json, secondary_interfaces, terminal, with_output_options
 from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import backend_of, joined_address
 from weave.cli.policy.controller import npc_option, query_controller
@@ -24,7 +24,7 @@ from weave.cli.policy.replay import suggest, try_change
 
 if TYPE_CHECKING:
     from weave.npc.policy.matching import PodConnection, Policies
-    from weave.npc.policy.model import Cluster
+    from weave.npc.policy.model import ClusterSnapshot
     from weave.npc.policy.requests import HttpRequest, TlsConnection
 
 
@@ -42,18 +42,18 @@ policy.add_command(suggest)
 
 
 @policy.command(epilog="Example: weave policy trace shop/web 10.32.0.7 udp/53")
-@click.argument("source", metavar="FROM", shell_complete=completion.known("ends"))
-@click.argument("destination", metavar="TO", shell_complete=completion.known("ends"))
+@click.argument("source", metavar="FROM", shell_complete=completion.complete_from_report("ends"))
+@click.argument("destination", metavar="TO", shell_complete=completion.complete_from_report("ends"))
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
 @click.argument("request", metavar="[METHOD PATH]", nargs=-1)
-@printing
+@with_output_options
 @with_cluster
 def trace(
     source: str,
     destination: str,
     port: str | None,
     request: tuple[str, ...],
-    cluster: "Cluster",
+    cluster: "ClusterSnapshot",
     kernel: bool,
     namespace: str,
     as_json: bool,
@@ -85,8 +85,8 @@ def trace(
         print_json({**explain.traces_json(policies, connections), "kernel": loaded[0]})
         return
     lines = [explain.traces_text(policies, connections)]
-    for connection, one in zip(connections, loaded, strict=False):
-        lines += _kernel_lines(one, f" ({connection.destination.address})" if len(connections) > 1 else "")
+    for connection, verdict in zip(connections, loaded, strict=False):
+        lines += _kernel_lines(verdict, f" ({connection.destination.address})" if len(connections) > 1 else "")
     click.echo("\n".join(lines if terminal() is None else map(for_terminal, lines)))
 
 
@@ -96,21 +96,21 @@ def _refuse_other_networks(source: str, destination: str) -> None:
     The check is skipped if no router is running.
     """
     from weave.api.client import Unreachable
-    from weave.api.control import ExtraAttachment
-    from weave.api.text.completion import refuse_extra
+    from weave.api.control import SecondaryAttachment
+    from weave.api.text.completion import reject_secondary_ips
 
     with suppress(Unreachable):
-        refuse_extra(
-            [ExtraAttachment(**{**row, "addresses": tuple(row["addresses"])}) for row in extras()],
+        reject_secondary_ips(
+            [SecondaryAttachment(**{**row, "addresses": tuple(row["addresses"])}) for row in secondary_interfaces()],
             (source, destination),
         )
 
 
-def _request(words: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConnection | None]":
+def _request(arguments: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConnection | None]":
     """Parse the port and the HTTP request or TLS server name from the arguments after FROM and TO."""
     from weave.npc.policy.requests import HttpRequest, TlsConnection
 
-    port, http_request = (words[0], words[1:]) if len(words) % 2 else (None, words)
+    port, http_request = (arguments[0], arguments[1:]) if len(arguments) % 2 else (None, arguments)
     if not http_request:
         return port, None
     if len(http_request) == 2 and http_request[0].upper() == "TLS":
@@ -130,14 +130,14 @@ def _connections(
 
     With `may_query_router`, the router resolves names that are not in the policy manifests.
     """
-    from weave.npc.explain.ends import UnknownEndError, find_connections, parse_port
+    from weave.npc.explain.endpoints import UnknownEndpointError, find_connections, parse_port
 
     selected = None if port is None else parse_port(port)
     try:
-        found = find_connections(policies, source, destination, selected, namespace)
-        if not may_query_router or not (found[0].source.domain or found[0].destination.domain):
-            return found
-    except UnknownEndError:
+        connections = find_connections(policies, source, destination, selected, namespace)
+        if not may_query_router or not (connections[0].source.domain or connections[0].destination.domain):
+            return connections
+    except UnknownEndpointError:
         if not may_query_router:
             raise
     sender, receiver = _resolve_with_router(policies, source, destination)
@@ -158,29 +158,29 @@ def _resolve_with_router(policies: "Policies", source: str, destination: str) ->
     return _pod_or_address(policies, sender), _pod_or_address(policies, receiver)
 
 
-def _resolve_one(policies: "Policies", word: str, other: str) -> str:
+def _resolve_one(policies: "Policies", argument: str, other: str) -> str:
     """Ask the router to resolve one endpoint of a connection. `other` is the argument for the other endpoint."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.diagnosis.trace import addresses_of
 
     with suppress(Refused, Unreachable):
-        return _pod_or_address(policies, addresses_of(word, "host")[0])
-    return joined_address(word, prefers_ipv6=":" in other)
+        return _pod_or_address(policies, addresses_of(argument, "host")[0])
+    return joined_address(argument, prefers_ipv6=":" in other)
 
 
 def _pod_or_address(policies: "Policies", address: str) -> str:
-    pod = policies.end(ip_address(address)).pod
+    pod = policies.endpoint(ip_address(address)).pod
     return address if pod is None else f"{pod.namespace}/{pod.name}"
 
 
 @policy.command(epilog="Example: weave policy table tcp/80")
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
-@printing
+@with_output_options
 @with_cluster
-def table(port: str | None, cluster: "Cluster", as_json: bool, **_: object) -> None:
+def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: object) -> None:
     """Show which pods may connect to each other. With a port, show the result as a matrix."""
     from weave.npc.explain import allowed_requests, reachability
-    from weave.npc.explain.ends import parse_port
+    from weave.npc.explain.endpoints import parse_port
 
     selected = None if port is None else parse_port(port)
     tables = [(family, reachability.table(cluster, family)) for family in reachability.families_of(cluster)]
@@ -208,9 +208,11 @@ def table(port: str | None, cluster: "Cluster", as_json: bool, **_: object) -> N
 @policy.command(epilog="Example: weave policy diff new-policy.yaml")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
 @click.option("--replace", is_flag=True, help="Treat FILEs as the complete set of policies, without any others.")
-@printing
+@with_output_options
 @with_cluster
-def diff(files: Sequence[Path], replace: bool, cluster: "Cluster", namespace: str, as_json: bool, **_: object) -> None:
+def diff(
+    files: Sequence[Path], replace: bool, cluster: "ClusterSnapshot", namespace: str, as_json: bool, **_: object
+) -> None:
     """Show which connections would open and which would close if the policies in FILEs were applied.
 
     A FILE may be a directory, or `-` for standard input.
@@ -227,34 +229,34 @@ def diff(files: Sequence[Path], replace: bool, cluster: "Cluster", namespace: st
         print_json(
             [
                 {
-                    **reachability.diff_json(found, family),
+                    **reachability.diff_json(family_changes, family),
                     "requests": allowed_requests.request_changes_json(requests[family]),
                 }
-                for family, found in changes
+                for family, family_changes in changes
             ]
         )
         return
-    for family, found in changes:
+    for family, family_changes in changes:
         if len(changes) > 1:
             click.echo(f"IPv{family}")
-        if found or not requests[family]:
-            click.echo(reachability.diff_text(found))
+        if family_changes or not requests[family]:
+            click.echo(reachability.diff_text(family_changes))
         if requests[family]:
             click.echo(allowed_requests.request_changes_text(requests[family]))
 
 
 @policy.command(epilog="Example: weave policy status")
-@printing
+@with_output_options
 def status(as_json: bool) -> None:
     """Show the status of the policy controller, and warnings about policies."""
-    from weave.cli.policy.status import sentences
+    from weave.cli.policy.status import status_messages
 
     report = query_controller(controller_socket(), "status")
     if as_json:
         print_json(report)
         return
-    for sentence in sentences(report):
-        click.echo(sentence)
+    for message in status_messages(report):
+        click.echo(message)
 
 
 # The verdict of the loaded ruleset
@@ -262,7 +264,8 @@ def status(as_json: bool) -> None:
 
 def _loaded(connection: "PodConnection") -> dict[str, object] | None:
     """Return the verdict of this host's nftables ruleset for a connection; None if an endpoint has no address."""
-    source, destination = connection.source.address, connection.destination.address
+    source = connection.source.address
+    destination = connection.destination.address
     if source is None or destination is None:
         return None
     port = {} if connection.protocol is None else {"proto": connection.protocol.value, "port": str(connection.port)}

@@ -12,7 +12,7 @@ from weave.defaults import DEFAULT_NPC_SOCKET
 from weave.errors import LocalError, RemoteError
 
 if TYPE_CHECKING:
-    from weave.npc.policy.model import Cluster
+    from weave.npc.policy.model import ClusterSnapshot
 
 npc_option = click.option(
     "--npc-socket",
@@ -23,16 +23,16 @@ npc_option = click.option(
 )
 
 
-def require_running(path: str, otherwise: str) -> None:
-    """Raise `LocalError` if weave-npc's socket is missing. The message suggests `otherwise` as a workaround."""
+def require_running(path: str, advice: str) -> None:
+    """Raise `LocalError` if weave-npc's socket is missing. The message suggests `advice` as a workaround."""
     if not os.path.exists(path):
-        raise LocalError(f"no weave-npc listens at {path}: start it, or {otherwise}")
+        raise LocalError(f"no weave-npc listens at {path}: start it, or {advice}")
 
 
-def query_controller(path: str, *words: str, **query: str) -> dict[str, object]:
+def query_controller(path: str, *arguments: str, **query: str) -> dict[str, object]:
     """Send a GET request to the policy controller (weave-npc), and return the response."""
     require_running(path, "give its socket with --npc-socket before the subcommand")
-    response = Client(path).value("GET", "policy", *words, query=query)
+    response = Client(path).value("GET", "policy", *arguments, query=query)
     if not isinstance(response, dict):
         raise RemoteError(
             f"weave-npc at {path} sent an unexpected response; restart weave-npc, so that it runs the "
@@ -41,14 +41,15 @@ def query_controller(path: str, *words: str, **query: str) -> dict[str, object]:
     return response
 
 
-def running(path: str) -> "Cluster":
+def loaded_cluster(path: str) -> "ClusterSnapshot":
     """Return the pods, namespaces and policies that the running controller has loaded."""
     from weave.npc.endpoints import read_identity, read_joined
     from weave.npc.policy.manifests import gather, parse
     from weave.npc.policy.unknown_labels import UnknownLabels
 
     state = query_controller(path, "state")
-    manifests, domains = state.get("manifests"), state.get("domains") or {}
+    manifests = state.get("manifests")
+    domains = state.get("domains") or {}
     services = state.get("services", [])
     if not isinstance(manifests, list) or not isinstance(services, list) or not isinstance(domains, dict):
         raise RemoteError(

@@ -11,22 +11,24 @@ from weave.api.client import Refused
 from weave.api.flows import as_network, involves
 from weave.cli.diagnosis.trace import addresses_of
 from weave.cli.policy.backends import expand_services
-from weave.cli.policy.flow_history import FlowHistory
+from weave.cli.policy.flow_history import CollectedFlows
 from weave.errors import LocalError
 from weave.npc.explain.change_effects import still_allowed
 from weave.npc.explain.connection import summary
-from weave.npc.explain.recorded import locate
+from weave.npc.explain.recorded import resolve_flows
 from weave.npc.explain.suggestion import pods_named
-from weave.npc.policy.matching import ConnectionEnd, Policies
-from weave.npc.policy.model import Cluster
+from weave.npc.policy.matching import ConnectionEndpoint, Policies
+from weave.npc.policy.model import ClusterSnapshot
 
 
-def require_denied(words: Sequence[str], after: Cluster, change: Cluster, history: FlowHistory, namespace: str) -> None:
+def require_denied(
+    arguments: Sequence[str], after: ClusterSnapshot, change: ClusterSnapshot, history: CollectedFlows, namespace: str
+) -> None:
     """Raise `LocalError` if a `--deny` value matches no endpoint, or if the new policies still allow its traffic."""
     applied = replace(after, policies=change.policies, cluster_policies=change.cluster_policies)
-    for word in words:
+    for word in arguments:
         names = expand_services([word])
-        ends = [end for name in names for end in _ends_named(name, after, history, namespace)]
+        ends = [end for name in names for end in _endpoints_named(name, after, history, namespace)]
         if not ends and names == [word] and not any(involves(flow, names) for flow in history.flows):
             raise LocalError(
                 f"nothing was applied: --deny {word} matches no pod, container, host or address; "
@@ -40,19 +42,21 @@ def require_denied(words: Sequence[str], after: Cluster, change: Cluster, histor
             )
 
 
-def _ends_named(word: str, cluster: Cluster, history: FlowHistory, namespace: str) -> list[ConnectionEnd]:
+def _endpoints_named(
+    argument: str, cluster: ClusterSnapshot, history: CollectedFlows, namespace: str
+) -> list[ConnectionEndpoint]:
     """Return the connection endpoints that a `--deny` value names; empty for an unknown name.
 
     A value that names pods gives one endpoint per pod IP. Any other name, address or subnet gives one endpoint.
     """
     policies = Policies(cluster)
-    connections = locate(policies, history.flows, history.owners).connections
-    pods = {id(pod): pod for pod in pods_named(cluster, connections, word, namespace)} if word else {}
+    connections = resolve_flows(policies, history.flows, history.owners).connections
+    pods = {id(pod): pod for pod in pods_named(cluster, connections, argument, namespace)} if argument else {}
     if pods:
-        return [ConnectionEnd(address, pod) for pod in pods.values() for address in pod.addresses]
-    if (network := as_network(word)) is not None:
-        return [policies.end(network.network_address)]
+        return [ConnectionEndpoint(address, pod) for pod in pods.values() for address in pod.addresses]
+    if (network := as_network(argument)) is not None:
+        return [policies.endpoint(network.network_address)]
     try:
-        return [policies.end(ip_address(addresses_of(word, "host")[0]))]
+        return [policies.endpoint(ip_address(addresses_of(argument, "host")[0]))]
     except (Refused, LocalError):  # the router does not know the name either
         return []

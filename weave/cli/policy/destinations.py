@@ -32,7 +32,7 @@ def in_directory(
         str(path.relative_to(directory)): frozenset(parsed(path, content, DEFAULT_NAMESPACE).objects)
         for path, content in read_data([directory]).items()
     }
-    found: dict[str, bytes] = {}
+    by_path: dict[str, bytes] = {}
     for path, contents in changes.items():
         if not contents.objects:
             continue
@@ -52,10 +52,10 @@ def in_directory(
                 f"{where} has these policies already, so there is no change to apply; to change "
                 "them, edit a copy outside the policy directory and apply the copy"
             )
-        if str(where) in found:
+        if str(where) in by_path:
             raise LocalError(f"several input files would overwrite {where}; merge them into one file")
-        found[str(where)] = data[path]
-    return found
+        by_path[str(where)] = data[path]
+    return by_path
 
 
 def in_kubernetes(changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
@@ -66,23 +66,23 @@ def in_kubernetes(changes: "Mapping[Path, FileContents]") -> dict[str, bytes]:
         (f"{kind.group}/{kind.version}", kind.kind): kind
         for kind in (NETWORK_POLICIES, CLUSTER_NETWORK_POLICIES, *CILIUM_POLICIES)
     }
-    found = {}
+    by_path = {}
     for contents in changes.values():
-        for key, one in contents.objects.items():
-            kind = kinds.get((str(one.original.get("apiVersion")), key.kind))
+        for key, file_object in contents.objects.items():
+            kind = kinds.get((str(file_object.original.get("apiVersion")), key.kind))
             if kind is not None:
-                found[kind.path(key.namespace or None, key.name)] = json.dumps(
-                    {**one.original, "metadata": _placed(one.original, key.namespace)}
+                by_path[kind.path(key.namespace or None, key.name)] = json.dumps(
+                    {**file_object.original, "metadata": _with_namespace(file_object.original, key.namespace)}
                 ).encode()
             elif "Polic" in key.kind:
                 raise LocalError(
                     f"cannot apply {key}: weave-npc does not watch the apiVersion "
-                    f"{one.original.get('apiVersion')} in Kubernetes, so it would not enforce this policy"
+                    f"{file_object.original.get('apiVersion')} in Kubernetes, so it would not enforce this policy"
                 )
-    return found
+    return by_path
 
 
-def _placed(manifest: Mapping[str, object], namespace: str) -> Mapping[str, object]:
+def _with_namespace(manifest: Mapping[str, object], namespace: str) -> Mapping[str, object]:
     metadata = manifest.get("metadata")
     assert isinstance(metadata, Mapping)
     return {**metadata, "namespace": namespace} if namespace else metadata
@@ -126,7 +126,7 @@ def _fields(config: "ApiConfig") -> dict[str, str]:
             token = read_file(config.token_file, MAX_FILE_BYTES).decode("ascii").strip()
     except (OSError, ValueError) as exc:
         raise LocalError(f"cannot read the kubeconfig's bearer token: {exc}") from exc
-    found = {
+    credentials = {
         "server": config.server,
         "authority": config.authority,
         "token": token,
@@ -134,4 +134,4 @@ def _fields(config: "ApiConfig") -> dict[str, str]:
         "certificate": config.certificate,
         "server_name": config.server_name,
     }
-    return {name: value for name, value in found.items() if value}
+    return {name: value for name, value in credentials.items() if value}

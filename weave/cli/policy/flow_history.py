@@ -19,17 +19,17 @@ recursively. Each query takes a busy host a tenth of a second."""
 
 
 @dataclass(frozen=True, slots=True)
-class FlowHistory:
+class CollectedFlows:
     """The recorded connections (flows), collected from all hosts that responded."""
 
     flows: "Sequence[FlowReport]"
     owners: "Mapping[IPAddress, str]"
     """Maps each address to the container that currently has it."""
-    gaps: "Sequence[str]"
+    gap_warnings: "Sequence[str]"
     """One sentence for each part of the flows that is missing, with the reason."""
 
 
-def read_flow_history(since: str) -> FlowHistory:
+def read_flow_history(since: str) -> CollectedFlows:
     """Fetch the recorded flows of all hosts from the local router."""
     from weave.api.flows import parse_duration
     from weave.npc.endpoints import read_endpoints
@@ -37,12 +37,14 @@ def read_flow_history(since: str) -> FlowHistory:
     since_s = parse_duration(since)
     _, endpoints = read_endpoints(client().value("GET", "endpoints"))
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
-    found = _query(since_s)
-    flows, left_out = _complete(found, since_s, owners) if found["LeftOut"] else (found["Flows"], 0)
-    gaps = [f"{host}: {why}" for host, why in found["Missing"].items()]
+    flows_report = _query(since_s)
+    flows, left_out = (
+        _complete(flows_report, since_s, owners) if flows_report["LeftOut"] else (flows_report["Flows"], 0)
+    )
+    gaps = [f"{host}: {why}" for host, why in flows_report["Missing"].items()]
     if left_out:
         gaps.append(f"{left_out} recorded flows did not fit into the responses; choose a shorter --since")
-    return FlowHistory(flows, owners, gaps)
+    return CollectedFlows(flows, owners, gaps)
 
 
 def _complete(
@@ -53,18 +55,18 @@ def _complete(
     Return all fetched flows, and the number of flows that are still missing.
     """
     total = len(first["Flows"]) + first["LeftOut"]
-    found = {_key(flow): flow for flow in first["Flows"]}
+    by_key = {_key(flow): flow for flow in first["Flows"]}
     waiting: deque[IPNetwork] = deque([ip_network("0.0.0.0/0"), ip_network("::/0")])
     for _ in range(MAX_QUERIES):
         if not waiting:
             break
         clients = waiting.popleft()
         response = _query(since_s, clients)
-        found |= {_key(flow): flow for flow in response["Flows"]}
+        by_key |= {_key(flow): flow for flow in response["Flows"]}
         if response["LeftOut"]:
             seen = {ip_address(flow["From"]["Address"]) for flow in response["Flows"]}
             waiting.extend(_halves(seen | {address for address in owners if address in clients}))
-    return list(found.values()), max(0, total - len(found))
+    return list(by_key.values()), max(0, total - len(by_key))
 
 
 def _key(flow: "FlowReport") -> tuple[object, ...]:
@@ -81,7 +83,8 @@ def _key(flow: "FlowReport") -> tuple[object, ...]:
 
 def _halves(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
     """Yield the two halves of the smallest subnet that contains all these addresses (one address family)."""
-    first, last = min(addresses, key=int), max(addresses, key=int)
+    first = min(addresses, key=int)
+    last = max(addresses, key=int)
     if first != last:
         length = first.max_prefixlen - (int(first) ^ int(last)).bit_length()
         yield from ip_network(f"{first}/{length}", strict=False).subnets()

@@ -11,7 +11,7 @@ from weave.errors import LocalError
 from weave.system.text_files import read_file
 
 if TYPE_CHECKING:
-    from weave.npc.policy.model import Cluster
+    from weave.npc.policy.model import ClusterSnapshot
     from weave.npc.source.files import FileContents
 
 MAX_MANIFEST_BYTES = 64 << 20
@@ -19,7 +19,7 @@ MAX_MANIFEST_BYTES = 64 << 20
 STANDARD_INPUT = Path("-")
 
 
-def read_directory(directory: Path, namespace: str) -> "Cluster":
+def read_directory(directory: Path, namespace: str) -> "ClusterSnapshot":
     """Load the pods and policies from a directory of manifests.
 
     The running containers are added as pods, unless a manifest gives a pod IP or defines a pod that is not a running
@@ -39,7 +39,7 @@ def read_directory(directory: Path, namespace: str) -> "Cluster":
     return cluster
 
 
-def _selects_clusters(cluster: "Cluster") -> bool:
+def _selects_clusters(cluster: "ClusterSnapshot") -> bool:
     """Return whether a policy selects pods by their cluster (the label `io.cilium.k8s.policy.cluster`).
 
     The selectors that weave derives from Cilium's `fromRequires` field do not count.
@@ -49,20 +49,20 @@ def _selects_clusters(cluster: "Cluster") -> bool:
     return any(peer.clusters.requirements or not peer.is_denied for peer in mentions_of([cluster]).cluster_peers)
 
 
-def warn_of_ineffective_peers(cluster: "Cluster") -> None:
+def warn_of_ineffective_peers(cluster: "ClusterSnapshot") -> None:
     """Warn on standard error about each node, service or CIDR selector that matches nothing, in all policy rules."""
     from weave.npc.explain.unmatched import ineffective_peers
 
-    for name, sentence in ineffective_peers(cluster):
-        warn(f"{name}: {sentence}")
+    for name, message in ineffective_peers(cluster):
+        warn(f"{name}: {message}")
 
 
-def read_files(paths: Sequence[Path], namespace: str) -> "Cluster":
+def read_files(paths: Sequence[Path], namespace: str) -> "ClusterSnapshot":
     """Load the cluster state from manifest files and directories; print warnings on standard error."""
     return cluster_of({path: parsed(path, data, namespace) for path, data in read_data(paths).items()})
 
 
-def cluster_of(files: "Mapping[Path, FileContents]") -> "Cluster":
+def cluster_of(files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
     """Build the cluster state from parsed manifests; print warnings on standard error."""
     from weave.npc.policy.manifests import gather, with_implied_namespaces
     from weave.npc.source.files import NEEDED_KINDS, merge
@@ -71,18 +71,20 @@ def cluster_of(files: "Mapping[Path, FileContents]") -> "Cluster":
     refused = [fault for identity, fault in merged.faults.items() if identity.kind in NEEDED_KINDS]
     if refused:
         raise LocalError("; ".join(refused))
-    for sentence in (*merged.faults.values(), *merged.notes):
-        warn(sentence)
-    cluster = gather([one.value for one in merged.objects.values()])
+    for message in (*merged.faults.values(), *merged.notes):
+        warn(message)
+    cluster = gather([file_object.value for file_object in merged.objects.values()])
     problems = [(str(key), policy.problems) for key, policy in cluster.policies.items()]
     problems += [(name, policy.problems) for name, policy in cluster.cluster_policies.items()]
     for name, sentences in problems:
-        for sentence in sentences:
-            warn(f"{name}: {sentence}")
+        for message in sentences:
+            warn(f"{name}: {message}")
     return with_implied_namespaces(cluster)
 
 
-def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple[Cluster, Cluster]":
+def _compared(
+    cluster: "ClusterSnapshot", change: "ClusterSnapshot", *, replace: bool
+) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after a policy change.
 
     Both results include the pods and namespaces that the manifests in `change` define.
@@ -91,9 +93,9 @@ def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple
 
     from weave.npc.policy.cilium import origin_of, without_objects
 
-    for name, one in change.namespaces.items():
+    for name, namespace in change.namespaces.items():
         known = cluster.namespaces.get(name)
-        if known is not None and len(one.labels) > 1 and known.labels != one.labels:
+        if known is not None and len(namespace.labels) > 1 and known.labels != namespace.labels:
             warn(f"the labels of namespace {name} in the files are ignored; only policies are compared")
     before = dataclasses.replace(
         cluster,
@@ -115,7 +117,9 @@ def _compared(cluster: "Cluster", change: "Cluster", *, replace: bool) -> "tuple
     return before, kept
 
 
-def before_and_after(cluster: "Cluster", change: "Cluster", *, replace: bool = False) -> "tuple[Cluster, Cluster]":
+def before_and_after(
+    cluster: "ClusterSnapshot", change: "ClusterSnapshot", *, replace: bool = False
+) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after a policy change.
 
     Print a warning for each node, service or CIDR selector in `change` that matches nothing.
@@ -128,8 +132,8 @@ def before_and_after(cluster: "Cluster", change: "Cluster", *, replace: bool = F
 
 
 def changed(
-    cluster: "Cluster", files: Sequence[Path], remove: Sequence[str], namespace: str, *, replace: bool
-) -> "tuple[Cluster, Cluster]":
+    cluster: "ClusterSnapshot", files: Sequence[Path], remove: Sequence[str], namespace: str, *, replace: bool
+) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
 
     Only the policies change: both results have the same pods.
@@ -149,9 +153,9 @@ def changed(
     return before, after
 
 
-def warn(sentence: str) -> None:
+def warn(message: str) -> None:
     """Print a warning on standard error."""
-    click.echo(f"! {sentence}", err=True)
+    click.echo(f"! {message}", err=True)
 
 
 def _expanded(paths: Iterable[Path]) -> Iterable[Path]:
@@ -197,7 +201,7 @@ def parsed(path: Path, data: bytes, namespace: str) -> "FileContents":
         raise LocalError(f"cannot read {path}: {exc}") from exc
 
 
-def _with_containers(cluster: "Cluster") -> "Cluster":
+def _with_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     """Add the running containers, as pods, to the pods and policies in `cluster`; return the result.
 
     The result also includes the endpoints of joined clusters. If no container is running, or if `cluster` has a pod

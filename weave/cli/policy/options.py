@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from weave.cli.policy.controller import require_running, running
+from weave.cli.policy.controller import loaded_cluster, require_running
 from weave.cli.policy.manifests import read_directory
 
 DEFAULT_NAMESPACE = "default"
@@ -36,7 +36,7 @@ def with_cluster(function: Callable[..., None]) -> Callable[..., None]:
     def command(*args: object, policy_dir: Path | None, namespace: str, **options: object) -> None:
         if policy_dir is None:
             require_running(controller_socket(), "give a directory of manifests with --policy-dir")
-        cluster = running(controller_socket()) if policy_dir is None else read_directory(policy_dir, namespace)
+        cluster = loaded_cluster(controller_socket()) if policy_dir is None else read_directory(policy_dir, namespace)
         function(*args, cluster=cluster, kernel=policy_dir is None, namespace=namespace, **options)
 
     return command

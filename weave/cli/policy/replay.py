@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.cli import completion
-from weave.cli.common import print_json, printing, terminal
+from weave.cli.common import print_json, terminal, with_output_options
 from weave.cli.policy.backends import expand_services, selector_of
 from weave.cli.policy.manifests import changed, warn
 from weave.cli.policy.options import since_option, with_cluster
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
-    from weave.npc.policy.model import Cluster
+    from weave.npc.policy.model import ClusterSnapshot
 
 
 @click.command("try", epilog="Example: weave policy try new-policy.yaml")
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 )
 @click.option("--replace", is_flag=True, help="Treat FILEs as the complete set of policies, without any others.")
 @since_option
-@printing
+@with_output_options
 @with_cluster
 def try_change(
     files: Sequence[Path],
     remove: Sequence[str],
     replace: bool,
     since: str,
-    cluster: "Cluster",
+    cluster: "ClusterSnapshot",
     namespace: str,
     as_json: bool,
     **_: object,
@@ -52,19 +52,22 @@ def try_change(
         raise click.UsageError("nothing to test: specify policy files, or a policy to --remove")
     before, after = changed(cluster, files, remove, namespace, replace=replace)
     record = read_flow_history(since)
-    found = replaying.replay(before, after, record.flows, record.owners)
-    for gap in record.gaps:
+    replayed = replaying.replay(before, after, record.flows, record.owners)
+    for gap in record.gap_warnings:
         warn(gap)
-    opened, for_terminal = openings(before, after), terminal() is not None
+    opened = openings(before, after)
+    for_terminal = terminal() is not None
     if as_json:
-        print_json({**replaying.replay_json(found), "allows": opened, "missing": list(record.gaps)})
+        print_json({**replaying.replay_json(replayed), "allows": opened, "missing": list(record.gap_warnings)})
     else:
-        click.echo(replaying.replay_text(found, for_terminal=for_terminal))
+        click.echo(replaying.replay_text(replayed, for_terminal=for_terminal))
         if opened:
             click.echo(f"\n{openings_text(opened)}")
-    if found.cuts:
+    if replayed.newly_denied:
         verb = "deny" if for_terminal else "cut"
-        raise LocalError(f"the change would {verb} {len(found.cuts)} of {found.judged} recorded flows")
+        raise LocalError(
+            f"the change would {verb} {len(replayed.newly_denied)} of {replayed.evaluated_count} recorded flows"
+        )
 
 
 @click.command(epilog="Example: weave policy suggest --for shop/db > db.yaml")
@@ -73,32 +76,32 @@ def try_change(
     "word",
     metavar="WORD",
     default="",
-    shell_complete=completion.known("ends"),
+    shell_complete=completion.complete_from_report("ends"),
     help="Only for these pods: NAMESPACE/POD, a label such as app=db, or any value of `weave flows --to`.",
 )
 @click.option(
     "--allow",
     multiple=True,
     metavar="WORD",
-    shell_complete=completion.known("ends"),
+    shell_complete=completion.complete_from_report("ends"),
     help="Also allow the denied connections of this client or server. Repeatable.",
 )
 @click.option(
     "--deny",
     multiple=True,
     metavar="WORD",
-    shell_complete=completion.known("ends"),
+    shell_complete=completion.complete_from_report("ends"),
     help="Do not allow the connections of this client or server. Repeatable.",
 )
 @since_option
-@printing
+@with_output_options
 @with_cluster
 def suggest(
     word: str,
     allow: Sequence[str],
     deny: Sequence[str],
     since: str,
-    cluster: "Cluster",
+    cluster: "ClusterSnapshot",
     namespace: str,
     as_json: bool,
     **_: object,
@@ -110,7 +113,7 @@ def suggest(
     stays denied, unless you name it with --allow.
     """
     from weave.api.flows import involves
-    from weave.api.text.formatting import port_words
+    from weave.api.text.formatting import format_port
     from weave.cli.policy.flow_history import read_flow_history
     from weave.npc.explain.suggestion import suggest as suggested
     from weave.npc.explain.suggestion import to_allow
@@ -120,23 +123,26 @@ def suggest(
     denied = expand_services(deny)
     flows = to_allow(record.flows, expand_services(allow), denied)
     unwanted = [flow for flow in to_allow(record.flows) if involves(flow, denied)]
-    found = suggested(cluster, flows, record.owners, selector_of(word), namespace, unwanted=unwanted)
-    for gap in record.gaps:
+    suggestion = suggested(cluster, flows, record.owners, selector_of(word), namespace, unwanted=unwanted)
+    for gap in record.gap_warnings:
         warn(gap)
-    if found.gone:
-        warn(f"{len(found.gone)} recorded flows are skipped, because their client or server no longer exists")
+    if suggestion.unresolved_flows:
+        warn(
+            f"{len(suggestion.unresolved_flows)} recorded flows are skipped, "
+            "because their client or server no longer exists"
+        )
     for source, destination, port in dict.fromkeys(
-        (flow["From"]["Name"], flow["To"]["Name"], port_words(flow["Protocol"], flow["Port"]))
-        for flow in found.restricted
+        (flow["From"]["Name"], flow["To"]["Name"], format_port(flow["Protocol"], flow["Port"]))
+        for flow in suggestion.restricted
     ):
         warn(
             f"no rule is suggested for {source} → {destination} {port}: the current policies already restrict this "
             "traffic, and suggestions never lift a restriction"
         )
-    if not found.policies:
+    if not suggestion.policies:
         whose = f" of {word}" if word else ""
         raise LocalError(f"no connections{whose} were recorded in the last {since}, so nothing can be suggested")
     if as_json:
-        print_json(suggestion_json(found))
+        print_json(suggestion_json(suggestion))
     else:
-        click.echo(suggestion_yaml(found, since))
+        click.echo(suggestion_yaml(suggestion, since))

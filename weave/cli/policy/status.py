@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 
 
-def sentences(report: Mapping[str, object]) -> Iterator[str]:
+def status_messages(report: Mapping[str, object]) -> Iterator[str]:
     """Yield the policy controller's status as sentences, the most important first, then a line per policy warning."""
     problems = _errors(report)
     yield "Policy is enforced." if report.get("ready") else "Policy is not enforced as it should be."
@@ -14,10 +14,10 @@ def sentences(report: Mapping[str, object]) -> Iterator[str]:
         f"{_count(report.get('cluster_policies'), 'ClusterNetworkPolicy', 'ClusterNetworkPolicies')} apply to "
         f"{_count(report.get('pods'), 'pod', 'pods')}, {report.get('local_pods', 0)} on this host."
     )
-    http_ports = _part(report, "http").get("servers")
+    http_ports = _section(report, "http").get("servers")
     if http_ports:
         yield f"HTTP rules filter the requests to {_count(http_ports, 'port', 'ports')} of pods on this host."
-    source = _part(report, "source")
+    source = _section(report, "source")
     if source.get("well"):
         yield f"Source of the policies: {source.get('state')}."
     pending = report.get("pending")
@@ -25,7 +25,7 @@ def sentences(report: Mapping[str, object]) -> Iterator[str]:
         yield f"Closed until the API server reports the pod and its namespace: {', '.join(map(str, pending))}."
     if report.get("reports"):
         yield f"Refused packets are counted but not logged: {report['reports']}."
-    times = _part(report, "times")
+    times = _section(report, "times")
     if times:
         yield (
             f"The last change took {_milliseconds(times, 'compile_s')} to compile and "
@@ -38,26 +38,27 @@ def sentences(report: Mapping[str, object]) -> Iterator[str]:
 
 def _errors(report: Mapping[str, object]) -> Sequence[str]:
     """Return the errors in the policy controller's status, including a failure to read the policies."""
-    source, router = _part(report, "source"), _part(report, "router")
-    found = [str(report["trouble"])] if report.get("trouble") else []
-    if source and not source.get("well") and str(source.get("state")) not in "".join(found):
-        found.append(f"the policies cannot be read: {source.get('state')}")
-    if _part(report, "names").get("trouble"):
-        found.append(f"rules by domain name learn no addresses: {_part(report, 'names')['trouble']}")
-    if _part(report, "http").get("trouble"):
-        found.append(f"HTTP rules allow no requests: {_part(report, 'http')['trouble']}")
+    source = _section(report, "source")
+    router = _section(report, "router")
+    errors = [str(report["trouble"])] if report.get("trouble") else []
+    if source and not source.get("well") and str(source.get("state")) not in "".join(errors):
+        errors.append(f"the policies cannot be read: {source.get('state')}")
+    if _section(report, "names").get("trouble"):
+        errors.append(f"rules by domain name learn no addresses: {_section(report, 'names')['trouble']}")
+    if _section(report, "http").get("trouble"):
+        errors.append(f"HTTP rules allow no requests: {_section(report, 'http')['trouble']}")
     if router.get("trouble"):
-        found.append(f"the router's endpoints are not known: {router['trouble']}")
-    return found
+        errors.append(f"the router's endpoints are not known: {router['trouble']}")
+    return errors
 
 
-def _part(report: Mapping[str, object], name: str) -> Mapping[str, object]:
-    found = report.get(name)
-    return found if isinstance(found, Mapping) else {}
+def _section(report: Mapping[str, object], name: str) -> Mapping[str, object]:
+    section = report.get(name)
+    return section if isinstance(section, Mapping) else {}
 
 
-def _count(value: object, one: str, many: str) -> str:
-    return f"{value or 0} {one if value == 1 else many}"
+def _count(value: object, singular: str, plural: str) -> str:
+    return f"{value or 0} {singular if value == 1 else plural}"
 
 
 def _milliseconds(times: Mapping[str, object], name: str) -> str:

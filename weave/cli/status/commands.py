@@ -12,7 +12,15 @@ from weave import __version__
 from weave.api.client import Client, NotRunning, decode_json, refusal_in
 from weave.api.text.ids import short_id
 from weave.cli import completion
-from weave.cli.common import Word, client, extras, optional_list, print_json, printing, terminal
+from weave.cli.common import (
+    SuggestingChoice,
+    client,
+    optional_list,
+    print_json,
+    secondary_interfaces,
+    terminal,
+    with_output_options,
+)
 from weave.cli.containers.resolve import identify
 from weave.cli.diagnosis.liveness import require_not_suspended
 from weave.cli.tables import Screen
@@ -28,10 +36,10 @@ _TEMPLATE = re.compile(r"\{\{\s*\.?([\w.-]*)\s*\}\}")
 
 
 @click.command(epilog="Example: weave status connections")
-@click.argument("part", required=False, type=Word(PARTS), metavar="[" + "|".join(PARTS) + "]")
-@click.argument("name", required=False, metavar="[NAME]", shell_complete=completion.known("names"))
+@click.argument("part", required=False, type=SuggestingChoice(PARTS), metavar="[" + "|".join(PARTS) + "]")
+@click.argument("name", required=False, metavar="[NAME]", shell_complete=completion.complete_from_report("names"))
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Refresh every 2 s, until ctrl-c.")
-@printing
+@with_output_options
 def status(part: str | None, name: str | None, is_watching: bool, as_json: bool) -> None:
     """Show an overview of the router's status, or one section in full.
 
@@ -75,13 +83,13 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
         raise LocalError("the router is not ready yet; the status above or the router's log shows the reason")
 
 
-def _terminal_page(router: Client, part: str | None, screen: Screen) -> str:
+def _terminal_page(router: Client, page_name: str | None, screen: Screen) -> str:
     """Render a `weave status` page for a terminal; raise the router's error if the page does not exist."""
     from weave.cli.status.pages import render_page
 
-    if part is not None:
-        _page(router.request("GET", "status", part))
-    return render_page(router.report(), part, screen)
+    if page_name is not None:
+        _page(router.request("GET", "status", page_name))
+    return render_page(router.report(), page_name, screen)
 
 
 def _explain(name: str, *, as_json: bool) -> None:
@@ -89,12 +97,12 @@ def _explain(name: str, *, as_json: bool) -> None:
 
     router = client()
     response = router.request("GET", "lookup", name)
-    found = diagnose_name(router.report(), name, response.text.split() if response.status == 200 else ())
+    diagnosis = diagnose_name(router.report(), name, response.text.split() if response.status == 200 else ())
     if as_json:
-        print_json({"Name": name, "Resolves": found.resolves, "Reasons": list(found.sentences)})
+        print_json({"Name": name, "Resolves": diagnosis.resolves, "Reasons": list(diagnosis.messages)})
     else:
-        click.echo("\n".join(found.sentences))
-    if not found.resolves:
+        click.echo("\n".join(diagnosis.messages))
+    if not diagnosis.resolves:
         raise LocalError(f"{name} does not resolve")
 
 
@@ -149,7 +157,7 @@ def select(value: object, path: str) -> object:
 
 
 @click.command(epilog="Example: weave version")
-@printing
+@with_output_options
 def version(as_json: bool) -> None:
     """Print the version of this command and of the running router."""
     if not as_json:
@@ -165,8 +173,10 @@ def version(as_json: bool) -> None:
 
 
 @click.command(epilog="Example: weave ps c0ffee0c0ffe")
-@click.argument("containers", nargs=-1, metavar="[CONTAINER]...", shell_complete=completion.known("attached"))
-@printing
+@click.argument(
+    "containers", nargs=-1, metavar="[CONTAINER]...", shell_complete=completion.complete_from_report("attached")
+)
+@with_output_options
 def ps(containers: Sequence[str], as_json: bool) -> None:
     """List the ID, MAC and addresses of this host and of its attached containers, or only of the given containers.
 
@@ -176,9 +186,11 @@ def ps(containers: Sequence[str], as_json: bool) -> None:
     attached = client().value("GET", "attachments")
     assert isinstance(attached, list)
     state = client().report()
-    rows = [_expose_row(state), *attached, *extras()]
-    idents = {word: word if any(_matches(row, word) for row in rows) else identify(word).ident for word in containers}
-    selected = [row for row in rows if not containers or any(_matches(row, ident) for ident in idents.values())]
+    rows = [_expose_row(state), *attached, *secondary_interfaces()]
+    idents = {
+        word: word if any(_matches(row, word) for row in rows) else identify(word).owner_id for word in containers
+    }
+    selected = [row for row in rows if not containers or any(_matches(row, owner_id) for owner_id in idents.values())]
     screen = terminal()
     if as_json:
         print_json(selected)
@@ -192,7 +204,7 @@ def ps(containers: Sequence[str], as_json: bool) -> None:
         for row in selected:
             words = (short_id(row["container"]), row["mac"], *row["addresses"], _interface(row))
             click.echo(" ".join(filter(None, words)))
-    unknown = [word for word, ident in idents.items() if not any(_matches(row, ident) for row in rows)]
+    unknown = [word for word, owner_id in idents.items() if not any(_matches(row, owner_id) for row in rows)]
     if unknown:
         raise LocalError(f"no container {', '.join(unknown)} is attached here; `weave ps` lists attached containers")
 
@@ -213,6 +225,6 @@ def _expose_row(report: "Report") -> dict[str, object]:
     }
 
 
-def _matches(row: Mapping[str, object], word: str) -> bool:
+def _matches(row: Mapping[str, object], argument: str) -> bool:
     """Return whether an argument is the container's ID, or a prefix of that ID."""
-    return str(row["container"]) == word or (len(word) >= 3 and str(row["container"]).startswith(word))
+    return str(row["container"]) == argument or (len(argument) >= 3 and str(row["container"]).startswith(argument))

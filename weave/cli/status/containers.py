@@ -39,7 +39,8 @@ def render_containers(
 
 def _local_names(report: "Report") -> dict[str, set[str]]:
     """Return the DNS names of each local container, without the weave domain."""
-    dns, names = report["DNS"], dict[str, set[str]]()
+    dns = report["DNS"]
+    names = dict[str, set[str]]()
     if dns is None:
         return names
     for entry in dns["Entries"]:
@@ -59,7 +60,7 @@ def _network(row: Mapping[str, Any], docker_networks: Sequence["NetworkReport"])
     if not name.startswith("docker:"):
         return name.removeprefix("podman/") if "network" not in row else name
     subnets = {str(ip_interface(address).network) for address in row["addresses"]}
-    found = [network["Name"] for network in docker_networks if subnets & set(network["Subnets"])] or [
+    names = [network["Name"] for network in docker_networks if subnets & set(network["Subnets"])] or [
         network["Name"] for network in docker_networks if not network["Subnets"]
     ]
-    return found[0] if len(found) == 1 else "common"
+    return names[0] if len(names) == 1 else "common"

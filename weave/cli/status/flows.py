@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import client, print_json, printing, suggestion, terminal
+from weave.cli.common import client, print_json, suggestion, terminal, with_output_options
 from weave.cli.watch import watch
 from weave.errors import LocalError
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     "--from",
     "source",
     metavar="WORD",
-    shell_complete=completion.known("ends"),
+    shell_complete=completion.complete_from_report("ends"),
     help="Only these clients: an address, a subnet, a name, a service, NAMESPACE/POD, a host, or a "
     "prefix of a container ID.",
 )
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     "--to",
     "destination",
     metavar="WORD",
-    shell_complete=completion.known("ends"),
+    shell_complete=completion.complete_from_report("ends"),
     help="Only these servers. Takes the same values as --from.",
 )
 @click.option("--port", metavar="[PROTOCOL/]PORT", help="Only this server port.")
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     help="On a terminal, list each container instead of grouping containers by workload.",
 )
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Refresh every 2 s, until ctrl-c.")
-@printing
+@with_output_options
 def flows(
     source: str | None,
     destination: str | None,
@@ -78,31 +78,32 @@ def flows(
     if is_watching:
         watch("weave flows", lambda: render(fetch()))
         return
-    found = fetch()
+    flows_report = fetch()
     if as_json:
-        print_json(found)
+        print_json(flows_report)
         return
-    if not found["Flows"]:
+    if not flows_report["Flows"]:
         _require_known([word for word in (source, destination) if word])
-    click.echo(render(found), nl=False)
+    click.echo(render(flows_report), nl=False)
 
 
-def _render_by_workload(found: "FlowsReport") -> str:
+def _render_by_workload(flows_report: "FlowsReport") -> str:
     """Render flows with one row for each pair of workloads, port and verdict."""
     from weave.api.text.flows import render_flows
     from weave.api.workloads import by_workload, workloads_by_address
 
-    grouped = by_workload(found, workloads_by_address(client().report()))
-    if len(grouped["Flows"]) == len(found["Flows"]):
-        return render_flows(found)
-    return f"{render_flows(grouped)}Grouped by workload. To list all {len(found['Flows'])} flows, add --containers.\n"
+    grouped = by_workload(flows_report, workloads_by_address(client().report()))
+    if len(grouped["Flows"]) == len(flows_report["Flows"]):
+        return render_flows(flows_report)
+    count = len(flows_report["Flows"])
+    return f"{render_flows(grouped)}Grouped by workload. To list all {count} flows, add --containers.\n"
 
 
-def _require_known(words: "Sequence[str]") -> None:
+def _require_known(arguments: "Sequence[str]") -> None:
     """Raise `LocalError` if a filter matches no known endpoint, because the filter is probably mistyped."""
     from weave.api.text.completion import ends, is_known
 
     report = client().report()
-    for word in words:
+    for word in arguments:
         if not is_known(word, report):
             raise LocalError(f"no container, service or host is called {word!r}{suggestion(word, ends(report))}")

@@ -2,11 +2,11 @@
 
 import click
 
-from weave.cli.common import client, print_json, printing
+from weave.cli.common import client, print_json, with_output_options
 
 
 @click.command(epilog="Example: weave networks")
-@printing
+@with_output_options
 def networks(as_json: bool) -> None:
     """List the Docker networks of all hosts, with their subnets and hosts."""
     if as_json:

@@ -25,15 +25,15 @@ _MISSING_MODULE = re.compile(r"of this host has no .*the module (\w+) cannot be 
 """Matches the part of a link's reason that `weave.net.crypt.capability` writes for a missing kernel module."""
 
 
-def render_page(report: Report, part: str | None, screen: Screen) -> str:
-    """Render one page of `weave status` for a terminal; render the overview if `part` is None."""
-    lines = _overview(report, screen) if part is None else PAGES[part](report, screen)
+def render_page(report: Report, page_name: str | None, screen: Screen) -> str:
+    """Render one page of `weave status` for a terminal; render the overview if `page_name` is None."""
+    lines = _overview(report, screen) if page_name is None else PAGES[page_name](report, screen)
     return "".join(f"{line}\n" for line in lines)
 
 
 def _overview(report: Report, screen: Screen) -> Iterable[str]:
     findings = merge_findings(mesh_findings(report))
-    broken = sum(item["State"] == "broken" for item in findings)
+    broken = sum(finding["State"] == "broken" for finding in findings)
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
     reached = sum(peer["Reachable"] for peer in others)
     verdict = (
@@ -68,21 +68,24 @@ def _overview(report: Report, screen: Screen) -> Iterable[str]:
             f"The slower Python path is in use for: {', '.join(slow)}. Install OpenSSL 3 and a "
             "build of weave with its C libraries (docs/install.md)."
         )
-    for item in findings:
+    for finding in findings:
         yield ""
-        yield from finding_lines(item, screen)
+        yield from finding_lines(finding, screen)
     if broken:
         yield ""
         yield from screen.paragraph("Run `weave check` to diagnose all hosts.")
 
 
-def finding_lines(item: FindingReport, screen: Screen) -> list[str]:
+def finding_lines(finding: FindingReport, screen: Screen) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
-    label = LABELS[item["State"]]
+    label = LABELS[finding["State"]]
     first, *others = screen.paragraph(
-        f"{label} {item['Subject']}" + (f" on {item['Host']}" if item["Host"] else "") + f": {item['Text']}", "  "
+        f"{label} {finding['Subject']}"
+        + (f" on {finding['Host']}" if finding["Host"] else "")
+        + f": {finding['Text']}",
+        "  ",
     )
-    return [screen.paint(label, _SEVERITY_COLOURS[item["State"]]) + first[len(label) :], *others]
+    return [screen.paint(label, _SEVERITY_COLOURS[finding["State"]]) + first[len(label) :], *others]
 
 
 def _host(row: HostRow) -> Sequence[Value]:
@@ -112,7 +115,7 @@ def _reasons(report: Report, screen: Screen, omit: re.Pattern[str] | None = None
     paragraphs: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for (mode, clause), names in hosts.items():
         paragraphs.setdefault((mode, tuple(names)), []).append(clause)
-    for (mode, about), clauses in sorted(paragraphs.items(), key=lambda item: -len(item[0][1])):
+    for (mode, about), clauses in sorted(paragraphs.items(), key=lambda paragraph: -len(paragraph[0][1])):
         scope = "all hosts" if len(about) == len(links) and len(about) > 1 else ", ".join(about)
         yield from screen.paragraph(f"{mode} to {scope}: {'; '.join(clauses)}", "  ")
 
@@ -163,14 +166,16 @@ def _targets(report: Report, screen: Screen) -> Iterable[str]:
 
 def _connections(report: Report, screen: Screen) -> Iterable[str]:
     rows = sorted(
-        all_connections(report), key=lambda item: (item["NickName"] is None, item["NickName"] or "", item["Address"])
+        all_connections(report),
+        key=lambda connection: (connection["NickName"] is None, connection["NickName"] or "", connection["Address"]),
     )
     yield from screen.table(("HOST", "ADDRESS", "STATE", "BY", "PATH", "RTT"), [_connection(row) for row in rows])
     yield from _notes(((row["NickName"] or row["Address"], row["Info"]) for row in rows), screen)
 
 
 def _connection(row: ConnectionReport) -> Sequence[Value]:
-    rtt, cluster = row["Attrs"].get("rtt_ms"), row["Attrs"].get("cluster")
+    rtt = row["Attrs"].get("rtt_ms")
+    cluster = row["Attrs"].get("cluster")
     host = (row["NickName"] or "?") + ("" if cluster is None else f" ({cluster})")
     return (
         host,
@@ -200,7 +205,8 @@ def _peers(report: Report, screen: Screen) -> Iterable[str]:
 
 
 def _dns(report: Report, screen: Screen) -> Iterable[str]:
-    dns, names = report["DNS"], _nicknames(report)
+    dns = report["DNS"]
+    names = _nicknames(report)
     entries = [] if dns is None else sorted(dns["Entries"], key=lambda row: (row["Hostname"], row["Address"]))
     return screen.table(
         ("NAME", "ADDRESS", "CONTAINER", "HOST", "STATE"),

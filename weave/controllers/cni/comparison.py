@@ -8,20 +8,20 @@ from collections.abc import Collection
 
 from weave.addresses import IPInterface
 from weave.cni.request import CniCall
-from weave.cni.result import Interface, Result, ResultRoute
+from weave.cni.result import CniResult, ResultInterface, ResultRoute
 from weave.net import ContainerLinkState
 from weave.netlink.constants import RT_TABLE_MAIN
 
 
-def container_interface(call: CniCall, result: Result) -> Interface | None:
+def container_interface(call: CniCall, result: CniResult) -> ResultInterface | None:
     """Find the container's interface in the result of a CNI plugin chain."""
-    for item in result.interfaces:
-        if item.name == call.interface and item.sandbox:
-            return item
+    for interface in result.interfaces:
+        if interface.name == call.interface and interface.sandbox:
+            return interface
     return None
 
 
-def differences(call: CniCall, result: Result, actual: ContainerLinkState | None, *, segment_mtu: int) -> list[str]:
+def differences(call: CniCall, result: CniResult, actual: ContainerLinkState | None, *, segment_mtu: int) -> list[str]:
     """Return a message for each difference between the container's interface and the result of CNI ADD.
 
     A changed MTU is not reported if it equals the current overlay MTU.
@@ -31,38 +31,40 @@ def differences(call: CniCall, result: Result, actual: ContainerLinkState | None
         return [f"prevResult has no interface {call.interface} in a sandbox"]
     if actual is None:
         return [f"interface {call.interface} does not exist, or is not connected to the bridge"]
-    found = []
+    messages = []
     if not actual.on_bridge:
-        found.append(f"{actual.host_interface} is not connected to the bridge any more")
+        messages.append(f"{actual.host_interface} is not connected to the bridge any more")
     if not actual.is_up:
-        found.append(f"interface {call.interface} is down")
+        messages.append(f"interface {call.interface} is down")
     if expected_interface.mac and expected_interface.mac.lower() != actual.mac:
-        found.append(f"interface {call.interface} has MAC {actual.mac} instead of {expected_interface.mac}")
+        messages.append(f"interface {call.interface} has MAC {actual.mac} instead of {expected_interface.mac}")
     if expected_interface.mtu and actual.mtu not in (expected_interface.mtu, segment_mtu):
-        found.append(f"interface {call.interface} has MTU {actual.mtu} instead of {expected_interface.mtu}")
+        messages.append(f"interface {call.interface} has MTU {actual.mtu} instead of {expected_interface.mtu}")
     index = result.interfaces.index(expected_interface)
-    expected = [item.interface for item in result.addresses if item.index in (None, index)]
-    found += [f"interface {call.interface} lacks address {item}" for item in expected if item not in actual.addresses]
+    expected = [address.interface for address in result.addresses if address.index in (None, index)]
+    messages += [
+        f"interface {call.interface} lacks address {address}" for address in expected if address not in actual.addresses
+    ]
     present = {(route.destination, route.gateway) for route in actual.routes}
-    found += [
+    messages += [
         f"interface {call.interface} lacks the route to {route.destination}"
         for route in _weave_routes(result, expected)
         if (route.destination, route.gateway) not in present
     ]
-    return found
+    return messages
 
 
-def _weave_routes(result: Result, addresses: Collection[IPInterface]) -> list[ResultRoute]:
+def _weave_routes(result: CniResult, addresses: Collection[IPInterface]) -> list[ResultRoute]:
     """Return the routes in a CNI result that CHECK expects on weave's interface.
 
     Only routes in the main table that have a gateway are checked. If the container has several interfaces, the gateway
     must also be in a subnet of weave's interface.
     """
     routes = [route for route in result.routes if route.options.get("table", RT_TABLE_MAIN) == RT_TABLE_MAIN]
-    if sum(bool(item.sandbox) for item in result.interfaces) <= 1:
+    if sum(bool(interface.sandbox) for interface in result.interfaces) <= 1:
         return [route for route in routes if route.gateway is not None]
     return [
         route
         for route in routes
-        if route.gateway is not None and any(route.gateway in item.network for item in addresses)
+        if route.gateway is not None and any(route.gateway in address.network for address in addresses)
     ]

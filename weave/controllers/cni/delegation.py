@@ -16,10 +16,10 @@ from subprocess import CompletedProcess
 
 import trio
 
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 from weave.cni.reading import Fields, decode
 from weave.cni.request import CniCall, Verb
-from weave.cni.result import Result, read_result
+from weave.cni.result import CniResult, read_result
 from weave.logs import fields
 from weave.system.commands import ChildSetup
 
@@ -33,7 +33,7 @@ EXEC_FAILED = b"nsenter: failed to execute "
 """The start of nsenter's error for a program that is missing or not executable."""
 
 
-async def delegate(call: CniCall, verb: Verb, plugin: str, mount_namespace: Path | None = None) -> Result:
+async def delegate(call: CniCall, verb: Verb, plugin: str, mount_namespace: Path | None = None) -> CniResult:
     """Run a delegated CNI plugin; return its result, which is empty except for ADD. Raise `CniError` if it fails."""
     environment = {**call.request.environment, "CNI_COMMAND": verb.value}
     return read_result(await run_plugin(plugin, call.path, environment, call.request.stdin, mount_namespace))
@@ -54,7 +54,7 @@ async def run_plugin(
             break
     else:
         raise CniError(
-            Code.DELEGATE,
+            ErrorCode.DELEGATE,
             f"the plugin {plugin} is not in {':'.join(path)}; install it there"
             + (", and make the directory visible to the router" if mount_namespace is None else ""),
         )
@@ -92,9 +92,9 @@ async def _run(
         with trio.fail_after(DEADLINE_S):
             done = await start()
     except trio.TooSlowError as exc:
-        raise CniError(Code.TRY_AGAIN, f"the plugin {program.name} timed out after {DEADLINE_S:g} s") from exc
+        raise CniError(ErrorCode.TRY_AGAIN, f"the plugin {program.name} timed out after {DEADLINE_S:g} s") from exc
     except OSError as exc:
-        raise CniError(Code.DELEGATE, f"cannot run the plugin {program}: {exc.strerror}") from exc
+        raise CniError(ErrorCode.DELEGATE, f"cannot run the plugin {program}: {exc.strerror}") from exc
     return None if done.returncode and done.stderr.startswith(EXEC_FAILED) else done
 
 
@@ -102,20 +102,24 @@ def _is_executable(program: Path) -> bool:
     return program.is_file() and os.access(program, os.X_OK)
 
 
-def _error_of(plugin: str, done: CompletedProcess[bytes]) -> CniError:
+def _error_of(plugin: str, completed: CompletedProcess[bytes]) -> CniError:
     try:
-        error = _decoded(plugin, done.stdout)
-        code = error.number("code", 1 << 31) or Code.DELEGATE
+        error = _decoded(plugin, completed.stdout)
+        code = error.number("code", 1 << 31) or ErrorCode.DELEGATE
         return CniError(code, f"{plugin}: {error.text('msg') or 'no reason given'}", error.text("details"))
     except CniError:
-        output = (done.stdout or done.stderr)[:MAX_LOGGED_CHARACTERS].decode(errors="replace").strip()
-        return CniError(Code.DELEGATE, f"{plugin} exited with status {done.returncode}: {output or 'no output'}")
+        output = (completed.stdout or completed.stderr)[:MAX_LOGGED_CHARACTERS].decode(errors="replace").strip()
+        return CniError(
+            ErrorCode.DELEGATE, f"{plugin} exited with status {completed.returncode}: {output or 'no output'}"
+        )
 
 
 def _decoded(plugin: str, stdout: bytes) -> Fields:
     if len(stdout) > MAX_OUTPUT_BYTES:
-        raise CniError(Code.DELEGATE, f"output of {plugin} has {len(stdout)} bytes; the limit is {MAX_OUTPUT_BYTES}")
+        raise CniError(
+            ErrorCode.DELEGATE, f"output of {plugin} has {len(stdout)} bytes; the limit is {MAX_OUTPUT_BYTES}"
+        )
     try:
         return decode(stdout)
     except CniError as exc:
-        raise CniError(Code.DELEGATE, f"{plugin} printed something other than a JSON object") from exc
+        raise CniError(ErrorCode.DELEGATE, f"{plugin} printed something other than a JSON object") from exc

@@ -2,12 +2,12 @@
 
 from weave.addresses import IPAddress
 from weave.cni import plan
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 from weave.cni.plan import CniSettings
 from weave.cni.reading import invalid
 from weave.cni.request import CniCall
-from weave.cni.result import Result, ResultAddress
-from weave.controllers.cni.net import raise_together, valid_attachments
+from weave.cni.result import CniResult, ResultAddress
+from weave.controllers.cni.net import raise_combined, valid_attachments
 from weave.controllers.cni.readiness import Readiness
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.leases import Lease, Leases, namespace_at
@@ -26,18 +26,18 @@ class IpamPlugin:
         self._leases = leases
         self._readiness = readiness
 
-    async def add(self, call: CniCall) -> Result:
+    async def add(self, call: CniCall) -> CniResult:
         """Allocate addresses; return the existing addresses if the interface already has some."""
         conf = call.conf
         lease = Lease(call.container, call.interface, conf.name, call.netns, namespace_at(call.netns))
-        held = await self._leases.acquire(lease, plan.address_requests_of(call, self._host))
+        allocated = await self._leases.acquire(lease, plan.address_requests_of(call, self._host))
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
         if conf.bridge == self._host.bridge:
             bridge = await self._address_manager.bridge_address()
             if bridge is not None:
                 gateways.setdefault(bridge.version, bridge.ip)
-        return Result(
-            addresses=tuple(ResultAddress(item, gateways.get(item.version)) for item in held),
+        return CniResult(
+            addresses=tuple(ResultAddress(address, gateways.get(address.version)) for address in allocated),
             routes=conf.ipam.routes or (),
             dns=conf.dns,
         )
@@ -48,17 +48,17 @@ class IpamPlugin:
 
     async def check(self, call: CniCall) -> None:
         """Raise `CniError` if none of the addresses in prevResult is allocated to the interface."""
-        if call.conf.previous is None:
+        if call.conf.previous_result is None:
             raise invalid("prevResult is missing: CHECK requires the result of ADD")
-        held = set(self._address_manager.lookup(ident_of(call.container, call.interface), None))
-        expected = {item.interface for item in call.conf.previous.addresses}
-        if not self._leases.has(call.container, call.interface) or not held & expected:
+        allocated = set(self._address_manager.lookup(ident_of(call.container, call.interface), None))
+        expected = {address.interface for address in call.conf.previous_result.addresses}
+        if not self._leases.has(call.container, call.interface) or not allocated & expected:
             raise CniError(
-                Code.DIFFERENT,
+                ErrorCode.DIFFERENT,
                 f"none of the addresses in prevResult is allocated to {call.interface} of container {call.container}",
             )
 
-    async def collect(self, call: CniCall) -> None:
+    async def garbage_collect(self, call: CniCall) -> None:
         """Handle CNI GC: release the addresses of this network's stale attachments."""
         valid = valid_attachments(call)
         failures = []
@@ -68,7 +68,7 @@ class IpamPlugin:
                     await self._leases.release(*lease.key)
                 except WeaveError as exc:
                     failures.append(f"{lease.container} {lease.interface}: {exc}")
-        raise_together(failures)
+        raise_combined(failures)
 
     async def status(self, call: CniCall) -> None:  # noqa: ARG002 - required by the Plugin protocol
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""

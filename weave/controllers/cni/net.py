@@ -15,12 +15,12 @@ from weave.addresses import IPAddress
 from weave.api.address_request import AddressRequest, SpecificAddress
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec
 from weave.cni import plan
-from weave.cni.errors import CniError, Code
-from weave.cni.netconf import Rate
+from weave.cni.errors import CniError, ErrorCode
+from weave.cni.netconf import RateLimitConf
 from weave.cni.plan import CniSettings
 from weave.cni.reading import invalid
 from weave.cni.request import CniCall, Verb
-from weave.cni.result import NO_DNS, Dns, Interface, Result, ResultAddress, ResultRoute
+from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultAddress, ResultInterface, ResultRoute
 from weave.controllers.cni.comparison import differences
 from weave.controllers.cni.delegation import delegate
 from weave.controllers.cni.readiness import Readiness
@@ -62,28 +62,28 @@ class NetPlugin:
         self._containers = containers
         self._readiness = readiness
 
-    async def add(self, call: CniCall) -> Result:
+    async def add(self, call: CniCall) -> CniResult:
         """Attach the container. On failure, roll back all completed steps, including the delegated IPAM allocation."""
         conf = call.conf
         plan.check_bridge(conf, self._host)
         _check_namespace(call)
-        self._readiness.check_policy(Code.TRY_AGAIN)
+        self._readiness.check_policy(ErrorCode.TRY_AGAIN)
         await self._containers.refuse_attached(call.container, call.interface)
         async with rollback_on_error() as undo:
             delegated = await self._delegated(call, undo)
             requests = plan.address_requests_of(call, self._host) if delegated is None else _as_requests(delegated)
             gateways = await self._gateways(call, requests, delegated)
-            routes = plan.beyond_the_link(
-                plan.routes_of(conf, gateways, conf.previous)
+            routes = plan.off_link_routes(
+                plan.routes_of(conf, gateways, conf.previous_result)
                 if delegated is None
-                else plan.completed(delegated.routes, gateways),
+                else plan.with_default_next_hops(delegated.routes, gateways),
                 requests,
             )
             attachment = await self._containers.attach(self._spec(call, requests, routes))
             undo.push_async_callback(self._containers.detach, DetachSpec(call.container, call.interface))
             await self._shape(call)
         result = self._result(call, attachment, gateways, routes, NO_DNS if delegated is None else delegated.dns)
-        return result if conf.previous is None else conf.previous.followed_by(result)
+        return result if conf.previous_result is None else conf.previous_result.merged_with(result)
 
     async def delete(self, call: CniCall) -> None:
         """Detach the container and release its addresses through the IPAM plugin. Run both steps even if one fails."""
@@ -102,19 +102,19 @@ class NetPlugin:
 
     async def check(self, call: CniCall) -> None:
         """Handle CNI CHECK: compare the container's interface with the result of ADD."""
-        if call.conf.previous is None:
+        if call.conf.previous_result is None:
             raise invalid("prevResult is missing: CHECK requires the result of ADD")
         _check_namespace(call)
         actual = await self._datapath.inspect(call.container, call.interface, Path(call.netns))
-        found = differences(call, call.conf.previous, actual, segment_mtu=self._datapath.mtu)
-        if not found and not self._is_recorded(call):
-            found = [f"the router has no record of {call.interface} of container {call.container}"]
-        if found:
-            raise CniError(Code.DIFFERENT, "; ".join(found))
+        mismatches = differences(call, call.conf.previous_result, actual, segment_mtu=self._datapath.mtu)
+        if not mismatches and not self._is_recorded(call):
+            mismatches = [f"the router has no record of {call.interface} of container {call.container}"]
+        if mismatches:
+            raise CniError(ErrorCode.DIFFERENT, "; ".join(mismatches))
         if not call.conf.ipam.is_weave:
             await self._delegate(call, Verb.CHECK, call.conf.ipam.type)
 
-    async def collect(self, call: CniCall) -> None:
+    async def garbage_collect(self, call: CniCall) -> None:
         """Handle CNI GC: detach this network's stale attachments."""
         valid = valid_attachments(call)
         failures = []
@@ -130,19 +130,19 @@ class NetPlugin:
                 await self._delegate(call, Verb.GC, call.conf.ipam.type)
             except WeaveError as exc:
                 failures.append(str(exc))
-        raise_together(failures)
+        raise_combined(failures)
 
     async def status(self, call: CniCall) -> None:
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""
         plan.check_bridge(call.conf, self._host)
-        self._readiness.check_policy(Code.UNAVAILABLE)
+        self._readiness.check_policy(ErrorCode.UNAVAILABLE)
         await self._readiness.check(allocates=call.conf.ipam.is_weave)
         if not call.conf.ipam.is_weave:
             await self._delegate(call, Verb.STATUS, call.conf.ipam.type)
 
     # -- steps of ADD -----------------------------------------------------------------------------------------------
 
-    async def _delegated(self, call: CniCall, undo: AsyncExitStack) -> Result | None:
+    async def _delegated(self, call: CniCall, undo: AsyncExitStack) -> CniResult | None:
         """Run the delegated IPAM plugin and return its result; None if no such plugin is configured."""
         if call.conf.ipam.is_weave:
             return None
@@ -155,11 +155,11 @@ class NetPlugin:
         undo.push_async_callback(self._delegate, call, Verb.DEL, call.conf.ipam.type)
         delegated = await self._delegate(call, Verb.ADD, call.conf.ipam.type)
         if not delegated.addresses:
-            raise CniError(Code.DELEGATE, f"the IPAM plugin {call.conf.ipam.type} returned no address")
+            raise CniError(ErrorCode.DELEGATE, f"the IPAM plugin {call.conf.ipam.type} returned no address")
         return delegated
 
     async def _gateways(
-        self, call: CniCall, requests: Sequence[AddressRequest], delegated: Result | None
+        self, call: CniCall, requests: Sequence[AddressRequest], delegated: CniResult | None
     ) -> dict[int, IPAddress]:
         """Return the container's gateway for each address family.
 
@@ -167,7 +167,9 @@ class NetPlugin:
         """
         conf = call.conf
         if delegated is not None:
-            return {item.gateway.version: item.gateway for item in reversed(delegated.addresses) if item.gateway}
+            return {
+                address.gateway.version: address.gateway for address in reversed(delegated.addresses) if address.gateway
+            }
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
         for subnet in plan.gateway_subnets(conf, requests, self._host):
             address = await self._exposure.gateway(subnet, masquerade=plan.masquerades(conf))
@@ -212,29 +214,29 @@ class NetPlugin:
         attachment: ContainerAttachment,
         gateways: dict[int, IPAddress],
         routes: Sequence[ResultRoute],
-        delegated: Dns,
-    ) -> Result:
+        delegated: DnsSettings,
+    ) -> CniResult:
         host_end, host_mac = self._datapath.host_end(call.container, call.interface)
         interfaces = (
-            Interface(self._host.bridge, self._datapath.bridge_mac, self._datapath.mtu),
-            Interface(host_end, host_mac, attachment.mtu),
-            Interface(call.interface, attachment.mac, attachment.mtu, call.netns),
+            ResultInterface(self._host.bridge, self._datapath.bridge_mac, self._datapath.mtu),
+            ResultInterface(host_end, host_mac, attachment.mtu),
+            ResultInterface(call.interface, attachment.mac, attachment.mtu, call.netns),
         )
-        addresses = tuple(ResultAddress(item, gateways.get(item.version), 2) for item in attachment.addresses)
+        addresses = tuple(ResultAddress(address, gateways.get(address.version), 2) for address in attachment.addresses)
         kept = tuple(route for route in routes if route.destination not in attachment.left_out)
-        return Result(interfaces, addresses, kept, self._dns(call, delegated))
+        return CniResult(interfaces, addresses, kept, self._dns(call, delegated))
 
-    def _dns(self, call: CniCall, delegated: Dns) -> Dns:
+    def _dns(self, call: CniCall, delegated: DnsSettings) -> DnsSettings:
         bridge = self._address_manager.bridge
         if not call.conf.weave_dns or bridge is None or not self._host.domain:
-            return call.conf.dns.over(delegated)
+            return call.conf.dns.with_defaults(delegated)
         domain = self._host.domain.rstrip(".")
-        return call.conf.dns.over(Dns((str(bridge.ip),), domain, (domain,))).over(delegated)
+        return call.conf.dns.with_defaults(DnsSettings((str(bridge.ip),), domain, (domain,))).with_defaults(delegated)
 
     def _is_recorded(self, call: CniCall) -> bool:
         recorded = any(
-            (item.container, item.interface) == (call.container, call.interface)
-            for item in self._containers.attachments()
+            (attachment.container, attachment.interface) == (call.container, call.interface)
+            for attachment in self._containers.attachments()
         )
         held = self._address_manager.lookup(ident_of(call.container, call.interface), None)
         return recorded and (bool(held) or not call.conf.ipam.is_weave or not self._host.ranges)
@@ -242,20 +244,21 @@ class NetPlugin:
 
 def valid_attachments(call: CniCall) -> frozenset[tuple[str, str]]:
     """Return the attachments that CNI GC must keep. Raise an error if the runtime omitted the list."""
-    if call.conf.valid is None:
+    if call.conf.valid_attachments is None:
         raise invalid("cni.dev/valid-attachments is missing; refusing GC, which would remove every container")
-    return call.conf.valid
+    return call.conf.valid_attachments
 
 
-def raise_together(failures: Sequence[str]) -> None:
+def raise_combined(failures: Sequence[str]) -> None:
     """Raise one `CniError` that lists all attachments that could not be removed; do nothing if there are none."""
     if failures:
-        raise CniError(Code.IO_FAILURE, f"{len(failures)} attachments could not be removed: {'; '.join(failures)}")
+        raise CniError(ErrorCode.IO_FAILURE, f"{len(failures)} attachments could not be removed: {'; '.join(failures)}")
 
 
 def names_of(call: CniCall, host: CniSettings) -> tuple[str, ...]:
     """Return the DNS names to register. A pod name that is not a valid DNS name is skipped."""
-    names, pod = plan.aliases_of(call, host), plan.pod_name_of(call, host)
+    names = plan.aliases_of(call, host)
+    pod = plan.pod_name_of(call, host)
     if pod is None:
         return names
     try:
@@ -268,12 +271,12 @@ def names_of(call: CniCall, host: CniSettings) -> tuple[str, ...]:
 
 def _check_namespace(call: CniCall) -> None:
     if not os.path.exists(call.netns):
-        raise CniError(Code.UNKNOWN_CONTAINER, f"there is no network namespace at {call.netns}")
+        raise CniError(ErrorCode.UNKNOWN_CONTAINER, f"there is no network namespace at {call.netns}")
 
 
-def _as_requests(delegated: Result) -> tuple[AddressRequest, ...]:
-    return tuple(SpecificAddress(item.interface) for item in delegated.addresses)
+def _as_requests(delegated: CniResult) -> tuple[AddressRequest, ...]:
+    return tuple(SpecificAddress(address.interface) for address in delegated.addresses)
 
 
-def _limit(rate: Rate) -> Limit:
+def _limit(rate: RateLimitConf) -> Limit:
     return Limit(rate.rate // BITS, rate.burst // BITS)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import trio
 
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 from weave.controllers.containers.addresses import AddressManager
 
 PRIME_DEADLINE_S = 2.0
@@ -26,7 +26,7 @@ class Readiness:
         self._problem = problem
         self._is_guarded = is_guarded
 
-    def check_policy(self, code: Code) -> None:
+    def check_policy(self, code: ErrorCode) -> None:
         """Raise `CniError` with `code` if network policy is expected but not yet loaded in the kernel.
 
         It is not enough to install weave's CNI configuration file only after the policy is loaded: after a reboot, the
@@ -43,14 +43,14 @@ class Readiness:
         """Raise `CniError` with the reason if the router is not ready for CNI ADD."""
         problem = self._problem()
         if problem is not None:
-            raise CniError(Code.UNAVAILABLE, problem)
+            raise CniError(ErrorCode.UNAVAILABLE, problem)
         if not allocates or not self._address_manager.has_range:
             return
         with trio.move_on_after(PRIME_DEADLINE_S):
             await self._address_manager.ipam.prime()
             return
         raise CniError(
-            Code.UNAVAILABLE,
+            ErrorCode.UNAVAILABLE,
             "cannot allocate IPs yet: too few of the initial peers are connected to "
             "agree how to divide the IPAM range; see `weave status ipam`",
         )

@@ -14,10 +14,10 @@ import trio
 
 from weave.api.errors import Conflict, NotReady
 from weave.cni import netavark
-from weave.cni.errors import CniError, Code, error_value
+from weave.cni.errors import CniError, ErrorCode, error_value
 from weave.cni.netconf import NetConf, read_version
-from weave.cni.request import CniCall, Request, Verb, decode_request, read_call, read_variables
-from weave.cni.result import Result, result_value
+from weave.cni.request import CniCall, RawCniRequest, Verb, decode_request, read_call, read_variables
+from weave.cni.result import CniResult, result_value
 from weave.cni.versions import NEWEST, OLDEST, VERSIONS
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.logs import fields
@@ -36,7 +36,7 @@ Answer = tuple[int, str]
 class Plugin(Protocol):
     """The interface of a CNI plugin: one method for each CNI operation."""
 
-    async def add(self, call: CniCall) -> Result:
+    async def add(self, call: CniCall) -> CniResult:
         """Handle CNI ADD, and return the result."""
 
     async def delete(self, call: CniCall) -> None:
@@ -45,7 +45,7 @@ class Plugin(Protocol):
     async def check(self, call: CniCall) -> None:
         """Perform CHECK: raise `CniError` if the attachment differs from the result of ADD."""
 
-    async def collect(self, call: CniCall) -> None:
+    async def garbage_collect(self, call: CniCall) -> None:
         """Perform GC: remove every attachment that is not in the runtime's list of valid attachments."""
 
     async def status(self, call: CniCall) -> None:
@@ -59,7 +59,7 @@ class CniServer:
     plugins: Mapping[str, Plugin]
     forget_spooled: Callable[[str, str, str], None]
     """Called with plugin, container and interface before an ADD, to drop a queued DEL that would undo it."""
-    perform_netavark: Callable[[Request], Awaitable[str]] | None = None
+    perform_netavark: Callable[[RawCniRequest], Awaitable[str]] | None = None
     """Performs a request of the netavark plugin, and returns its output."""
     logged_keys: set[str] = field(default_factory=set)
     """The unknown `ipam` keys that have been logged, so that each warning appears once."""
@@ -79,7 +79,7 @@ class CniServer:
                 return 1, json.dumps({"error": str(error)})
             return 1, json.dumps(error_value(version, error.code, str(error), error.details))
 
-    async def _dispatch(self, name: str, request: Request) -> str:
+    async def _dispatch(self, name: str, request: RawCniRequest) -> str:
         if name != netavark.PLUGIN or self.perform_netavark is None:
             return await self._perform(name, read_call(request))
         if request.environment.get("CNI_COMMAND") == Verb.ADD.value:
@@ -94,7 +94,7 @@ class CniServer:
         plugin = self.plugins.get(name)
         if plugin is None:
             raise CniError(
-                Code.INVALID_ENVIRONMENT, f"there is no plugin {name!r}; use {' or '.join(sorted(self.plugins))}"
+                ErrorCode.INVALID_ENVIRONMENT, f"there is no plugin {name!r}; use {' or '.join(sorted(self.plugins))}"
             )
         if call.verb is Verb.ADD:
             self._report_unused(call)
@@ -103,14 +103,14 @@ class CniServer:
         verbs: Mapping[Verb, Callable[[CniCall], Awaitable[None]]] = {
             Verb.DEL: plugin.delete,
             Verb.CHECK: plugin.check,
-            Verb.GC: plugin.collect,
+            Verb.GC: plugin.garbage_collect,
             Verb.STATUS: plugin.status,
         }
         await verbs[call.verb](call)
         return ""
 
     def _report_unused(self, call: CniCall) -> None:
-        keys = ", ".join(call.conf.ipam.unused)
+        keys = ", ".join(call.conf.ipam.unused_keys)
         if keys and keys not in self.logged_keys and len(self.logged_keys) < MAX_LOGGED_KEYS:
             self.logged_keys.add(keys)
             log.warning(
@@ -119,7 +119,7 @@ class CniServer:
             )
 
 
-def _version_of(request: Request) -> str:
+def _version_of(request: RawCniRequest) -> str:
     """Return the `cniVersion` for an error response: the requested version, even if it is not supported."""
     version = read_version(request.stdin)
     return version if len(version) <= MAX_VERSION_CHARACTERS else OLDEST
@@ -131,17 +131,17 @@ def to_cni_error(error: Exception) -> CniError:
         return error
     if isinstance(error, trio.TooSlowError):
         return CniError(
-            Code.TRY_AGAIN,
+            ErrorCode.TRY_AGAIN,
             f"the request took longer than {DEADLINE_S:g} s; `weave status` shows what the router waits for",
         )
     for kind, code in (
-        (NotReady, Code.TRY_AGAIN),
-        (Conflict, Code.REFUSED),
-        (LocalError, Code.INVALID_CONFIG),
-        (EnvironmentFailure, Code.IO_FAILURE),
-        (WeaveError, Code.IO_FAILURE),
+        (NotReady, ErrorCode.TRY_AGAIN),
+        (Conflict, ErrorCode.REFUSED),
+        (LocalError, ErrorCode.INVALID_CONFIG),
+        (EnvironmentFailure, ErrorCode.IO_FAILURE),
+        (WeaveError, ErrorCode.IO_FAILURE),
     ):
         if isinstance(error, kind):
             return CniError(code, str(error))
     log.error("CNI request failed with an internal router error", exc_info=error)
-    return CniError(Code.INTERNAL, "the router failed unexpectedly; its log has the details")
+    return CniError(ErrorCode.INTERNAL, "the router failed unexpectedly; its log has the details")

@@ -30,7 +30,9 @@ SUFFIX = ".del"
 MAX_REQUESTS = 4096
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
 INTERVAL_S = 30.0
-_OFFSET, _PRIME, _MASK = 0xCBF29CE484222325, 0x100000001B3, (1 << 64) - 1
+_OFFSET = 0xCBF29CE484222325
+_PRIME = 0x100000001B3
+_MASK = (1 << 64) - 1
 
 
 def file_name(plugin: str, container: str, interface: str) -> str:
@@ -52,7 +54,7 @@ class Spool:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._alive = directory.parent / ALIVE
+        self._heartbeat = directory.parent / ALIVE
 
     def forget(self, plugin: str, container: str, interface: str) -> None:
         """Drop the spooled DEL request for an interface that is being added again."""
@@ -61,7 +63,7 @@ class Spool:
 
     async def process(self, server: CniServer) -> None:
         """Replay every queued CNI DEL request. A failed request stays queued for a retry."""
-        for path, plugin in list(self._waiting()):
+        for path, plugin in list(self._queued_files()):
             body = _read(path)
             status, output = await server.answer(plugin, body) if body is not None else (0, "")
             if status == 0:
@@ -85,20 +87,20 @@ class Spool:
 
     def _touch_heartbeat(self) -> None:
         try:
-            self._alive.parent.mkdir(parents=True, exist_ok=True)
-            self._alive.touch(mode=0o644)
+            self._heartbeat.parent.mkdir(parents=True, exist_ok=True)
+            self._heartbeat.touch(mode=0o644)
         except OSError as exc:
             log.warning(
                 "cannot update the heartbeat file; CNI plugins will not wait for this router during a restart",
-                extra=fields(file=self._alive, reason=exc.strerror),
+                extra=fields(file=self._heartbeat, reason=exc.strerror),
             )
 
-    def _waiting(self) -> Iterator[tuple[Path, str]]:
+    def _queued_files(self) -> Iterator[tuple[Path, str]]:
         try:
-            found = sorted(self._directory.glob(f"*{SUFFIX}"))
+            paths = sorted(self._directory.glob(f"*{SUFFIX}"))
         except OSError:
             return
-        for path in found[:MAX_REQUESTS]:
+        for path in paths[:MAX_REQUESTS]:
             yield path, path.name.removesuffix(SUFFIX).rpartition("-")[0]
 
 

@@ -460,7 +460,7 @@ def _request(
         mtu=spec.mtu,
         multicast_route=spec.multicast_route,
         hairpin=spec.hairpin,
-        waits_as=spec.waits_as,
+        waits_as=spec.temporary_ifname,
         gateway=gateway.ip if gateway is not None and spec.default_route else None,
         routes=tuple(Route(*route) for route in spec.routes),
         optional_routes=tuple(Route(*route) for route in spec.optional_routes),

@@ -28,15 +28,15 @@ class AdoptedEntries:
 
     def __init__(
         self,
-        found: Mapping[IPAddress, Sequence[Endpoint]],
+        by_vtep: Mapping[IPAddress, Sequence[Endpoint]],
         now: float,
         sleeve: Mapping[PeerName, Sequence[Endpoint]] = MappingProxyType({}),
     ) -> None:
         self._entries: dict[Destination, tuple[Endpoint, ...]] = {
-            **{vtep: tuple(endpoints) for vtep, endpoints in found.items()},
+            **{vtep: tuple(endpoints) for vtep, endpoints in by_vtep.items()},
             **{peer: tuple(endpoints) for peer, endpoints in sleeve.items()},
         }
-        self._until = dict.fromkeys(self._entries, now + EXPIRY_S)
+        self._expires_at = dict.fromkeys(self._entries, now + EXPIRY_S)
         self._known: set[Destination] = set()
 
     def __bool__(self) -> bool:
@@ -49,8 +49,8 @@ class AdoptedEntries:
             for destination in (link.address, link.vtep, link.peer):
                 if destination is not None and destination in self._entries and destination not in self._known:
                     self._known.add(destination)
-                    self._until[destination] = min(self._until[destination], now + ANNOUNCE_S)
-        for destination in [destination for destination in self._entries if self._until[destination] <= now]:
+                    self._expires_at[destination] = min(self._expires_at[destination], now + ANNOUNCE_S)
+        for destination in [destination for destination in self._entries if self._expires_at[destination] <= now]:
             del self._entries[destination]
 
     def drop(self, destinations: Iterable[Destination | None]) -> None:
@@ -68,11 +68,11 @@ class AdoptedEntries:
 
     def deadline(self) -> float:
         """Return the time at which the next forwarding entries of the previous router process expire."""
-        return min((self._until[destination] for destination in self._entries), default=float("inf"))
+        return min((self._expires_at[destination] for destination in self._entries), default=float("inf"))
 
-    def remotes(self, named: Iterable[Remote]) -> list[Remote]:
-        """Return the hosts in `named`, plus those to which the previous router process's forwarding entries point."""
-        result = list(named)
+    def remotes(self, announced: Iterable[Remote]) -> list[Remote]:
+        """Return the hosts in `announced`, plus those to which the previous router process's FDB entries point."""
+        result = list(announced)
         known_vteps = {remote.vtep for remote in result}
         peers = {remote.peer for remote in result}
         return (
@@ -81,12 +81,12 @@ class AdoptedEntries:
             + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers]
         )
 
-    def endpoints(self, named: Iterable[Remote], is_announced: Callable[[Endpoint], bool]) -> list[Endpoint]:
+    def endpoints(self, announced: Iterable[Remote], is_announced: Callable[[Endpoint], bool]) -> list[Endpoint]:
         """Return the previous router process's FDB entries as endpoints; drop those whose MAC or IP a peer announces.
 
-        An entry is attributed to the peer in `named` that has the entry's VTEP, or else to a placeholder peer.
+        An entry is attributed to the peer in `announced` that has the entry's VTEP, or else to a placeholder peer.
         """
-        owners = {remote.vtep: remote.peer for remote in named if remote.vtep is not None}
+        owners = {remote.vtep: remote.peer for remote in announced if remote.vtep is not None}
         destinations: list[tuple[Destination, PeerName]] = [
             (vtep, owners.get(vtep, _placeholder(vtep))) for vtep in self.vteps()
         ]

@@ -21,10 +21,11 @@ from weave.wire import Plain
 
 DIRECT = "direct"
 """The feature that a host publishes if it allows direct packets: its subnets, and its container ranges."""
-_SUBNETS, _RANGES = "subnets", "ranges"
+_SUBNETS = "subnets"
+_RANGES = "ranges"
 
 
-def offer(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
+def encode_subnets(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
     """Encode this host's `--direct-subnets` and container ranges, for advertising to peers."""
     return {_SUBNETS: [str(subnet) for subnet in subnets], _RANGES: [str(range_) for range_ in ranges]}
 
@@ -47,7 +48,7 @@ def candidate(
     return DirectPeer(link.vtep, tuple(subnets), _networks(offered.get(_SUBNETS)), peer.reachable)
 
 
-def shown(link: LinkDecision, state: str | None) -> LinkDecision:
+def with_direct_state(link: LinkDecision, state: str | None) -> LinkDecision:
     """Return a link as the status report shows it, with the state of its direct (unencapsulated) path.
 
     `state` is the reason why the direct path is not in use, or an empty string if it is in use. None leaves the link
@@ -65,7 +66,8 @@ class DirectPaths:
 
     def __init__(self, subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork], links: DirectLinks) -> None:
         self.links = links
-        self._subnets, self._ranges = subnets, ranges
+        self._subnets = subnets
+        self._ranges = ranges
         self._refused: dict[PeerName, str] = {}
 
     @property
@@ -75,7 +77,7 @@ class DirectPaths:
             name="direct links",
             tasks=(self.links.run,),
             leave=self.links.leave,
-            features={DIRECT: offer(self._subnets, self._ranges)},
+            features={DIRECT: encode_subnets(self._subnets, self._ranges)},
             warnings=read_errors(codes.DIRECT_ROUTING_FAILED, lambda: [self.links.failure]),
         )
 
@@ -84,25 +86,27 @@ class DirectPaths:
     ) -> None:
         """Choose again the peers to reach without encapsulation, after a change of peers, links or containers."""
         views = {peer.name: peer for peer in peers}
-        found = {
+        candidates = {
             link.peer: candidate(views[link.peer], link, self._subnets, self._ranges)
             for link in links
             if link.peer in views
         }
-        self._refused = {name: item for name, item in found.items() if isinstance(item, str)}
+        self._refused = {name: outcome for name, outcome in candidates.items() if isinstance(outcome, str)}
         # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
         known = [endpoint for endpoint in endpoints if endpoint.peer in views]
-        self.links.want({name: item for name, item in found.items() if isinstance(item, DirectPeer)}, known, mtu)
+        self.links.want(
+            {name: outcome for name, outcome in candidates.items() if isinstance(outcome, DirectPeer)}, known, mtu
+        )
 
-    def shown(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
+    def with_direct_state(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Return the links for the status report, each with the state of its direct (unencapsulated) path."""
         states = {**self._refused, **self.links.states()}
-        return [shown(link, states.get(link.peer)) for link in links]
+        return [with_direct_state(link, states.get(link.peer)) for link in links]
 
 
 def _networks(texts: object) -> tuple[IPNetwork, ...]:
-    found = []
+    networks = []
     for text in texts if isinstance(texts, Sequence) and not isinstance(texts, (str, bytes)) else ():
         with suppress(ValueError):
-            found.append(ip_network(text))
-    return tuple(found)
+            networks.append(ip_network(text))
+    return tuple(networks)

@@ -25,15 +25,15 @@ from weave.controllers.links.adopted_entries import AdoptedEntries
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import Multicast
 from weave.controllers.links.relays import KIND as STANDBY_KIND
-from weave.controllers.links.relays import Standby, unreached
+from weave.controllers.links.relays import StandbySessions, peers_needing_relay
 from weave.controllers.links.underlay import (
-    Ability,
+    LinkCapabilities,
     LinkDecision,
     PeerUnderlay,
     decide_link,
     degrade,
-    improve,
-    is_translated,
+    is_behind_nat,
+    upgrade,
     wants_tunnel,
     within,
 )
@@ -78,7 +78,11 @@ MAX_BACKOFF_S = 2.0
 """Containers on other hosts are unreachable while a pass fails, so retries stay frequent."""
 STARTING_S = 6.0
 """A new link without an answer is reported as starting for this time: the sleeve handshakes and measures first."""
-ENCRYPTED, CAN_SLEEVE, CAN_VXLAN, CARRIES, PROVES = "encrypted", "sleeve", "vxlan", "mtu", "proves"
+ENCRYPTED = "encrypted"
+CAN_SLEEVE = "sleeve"
+CAN_VXLAN = "vxlan"
+CARRIES = "mtu"
+PROVES = "proves"
 """Features that a peer publishes in the mesh."""
 DRIFT_RESYNC_S = 30.0
 """The kernel notifies the router of most drift at once. The resync takes a few milliseconds and finds the rest."""
@@ -93,15 +97,15 @@ class LinkManager:
         mesh: LinkedPeers,
         datapath: Datapath,
         sleeve: SleeveClient,
-        ability: Ability,
+        capabilities: LinkCapabilities,
         multicast: Multicast,
-        prover: VxlanProber,
+        prober: VxlanProber,
         secure: "SecureLinks | None" = None,
         direct: "DirectPaths | None" = None,
     ) -> None:
         self.refused: Counter[str] = Counter()
         self.links: list[LinkDecision] = []
-        self._since: dict[PeerName, tuple[str, float]] = {}
+        self._mode_since: dict[PeerName, tuple[str, float]] = {}
         """The mode of the link to each reachable peer, and since when."""
         self.failure: str | None = None
         """Why the kernel could not be programmed for any peer. Errors of single devices are not included."""
@@ -110,23 +114,23 @@ class LinkManager:
         self._mesh = mesh
         self._datapath = datapath
         self._sleeve = sleeve
-        self._ability = ability
+        self._capabilities = capabilities
         self._secure = secure
         self._multicast = multicast
-        self._prover = prover
+        self._prober = prober
         self.direct = direct
         """Chooses the hosts that get packets without VXLAN; None if direct links are off."""
         self._degraded: dict[PeerName, IPAddress] = {}
         """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
-        self._to_prove: dict[PeerName, VxlanWay] = {}
+        self._paths_to_probe: dict[PeerName, VxlanWay] = {}
         """The paths on which plain VXLAN must be probed."""
         self._programming_s = 0.0
         """Duration of the last pass that programmed the kernel."""
-        self._standby = Standby()
+        self._standby = StandbySessions()
         self.mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
         self._sleeve_capable: set[PeerName] = set()
         """Peers to which the sleeve can be used."""
-        self._claims: dict[PeerName, TunnelSupport] = {}
+        self._tunnel_support: dict[PeerName, TunnelSupport] = {}
         """The encrypted tunnels that the peers' kernels support."""
         self._sleeve_peers: dict[PeerName, PeerConfig] = {}
         """Key and addresses of each peer, for the sleeve."""
@@ -150,19 +154,19 @@ class LinkManager:
         self._has_drifted = False
         self._adopted = AdoptedEntries({}, now=0.0)
         self._underlay: tuple[IPAddress, ...] = ()
-        self._confirmed: frozenset[IPAddress] = frozenset()
+        self._observed_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
         self._connected: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
 
-    def shown_links(self) -> Sequence[LinkDecision]:
+    def reported_links(self) -> Sequence[LinkDecision]:
         """Return the links to peers, for the status report."""
-        return self.links if self.direct is None else self.direct.shown(self.links)
+        return self.links if self.direct is None else self.direct.with_direct_state(self.links)
 
     def starting(self) -> frozenset[PeerName]:
         """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
         now = trio.current_time()
-        return frozenset(peer for peer, (_, since) in self._since.items() if now < since + STARTING_S)
+        return frozenset(peer for peer, (_, since) in self._mode_since.items() if now < since + STARTING_S)
 
     @property
     def component(self) -> Component:
@@ -183,7 +187,7 @@ class LinkManager:
         self.table.reachable(self._mesh.reachable())
         return self.table.endpoints()
 
-    def living_endpoints(self) -> list[Endpoint]:
+    def reachable_endpoints(self) -> list[Endpoint]:
         """Return the remote endpoints of reachable peers."""
         reachable = self._mesh.reachable()
         return [endpoint for endpoint in self.endpoints() if endpoint.peer in reachable]
@@ -251,12 +255,12 @@ class LinkManager:
 
     async def _adopt(self) -> None:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
-        found = await self._sleeve.find()
-        self._sleeve_peers = {PeerName(config.name): config for config in found.peers if not config.standby}
-        self._prover.mark_broken(self._sleeve_peers)
+        previous = await self._sleeve.find()
+        self._sleeve_peers = {PeerName(config.name): config for config in previous.peers if not config.standby}
+        self._prober.mark_broken(self._sleeve_peers)
         behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._sleeve_peers}
         for endpoint in self._datapath.adopted_sleeve():
-            name = PeerName(found.macs.get(mac_bytes(endpoint.mac), ""))
+            name = PeerName(previous.macs.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
                 behind[name].append(endpoint)
         self._adopted = AdoptedEntries(self._datapath.adopted(), trio.current_time(), behind)
@@ -272,7 +276,7 @@ class LinkManager:
         if self._adopted:
             endpoints = (*endpoints, *self._adopted.endpoints(named, self._is_announced))
         try:
-            accepted = await self._apply_gate(remotes) | frozenset(self._degraded.values())
+            accepted = await self._update_tunnel_filter(remotes) | frozenset(self._degraded.values())
             await self._update_mtu()
             await self._datapath.set_receivers(
                 self._multicast.receivers(
@@ -282,7 +286,7 @@ class LinkManager:
             await self._datapath.set_remotes(remotes, accepted)
             await self._datapath.set_endpoints(endpoints)
             self._configure_sleeve(remotes, endpoints)
-            self._prover.set_paths(self._to_prove, self._datapath.mtu)
+            self._prober.set_paths(self._paths_to_probe, self._datapath.mtu)
             if self.direct is not None:
                 self.direct.decide(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
@@ -321,7 +325,7 @@ class LinkManager:
             if self._secure is not None:
                 self._secure.resize(mtu)
 
-    async def _apply_gate(self, remotes: Sequence[Remote]) -> frozenset[IPAddress]:
+    async def _update_tunnel_filter(self, remotes: Sequence[Remote]) -> frozenset[IPAddress]:
         """Update the nftables filter for tunnel traffic; return the source IPs accepted for encrypted VXLAN."""
         if self._secure is None:
             return frozenset()
@@ -357,7 +361,7 @@ class LinkManager:
         by_sleeve = {
             link.peer for link in self.links if link.mode == MODE_SLEEVE and self._mesh.is_reachable(link.peer)
         }
-        lost = unreached(by_sleeve, self._sleeve.statuses)
+        lost = peers_needing_relay(by_sleeve, self._sleeve.statuses)
         able = {
             peer
             for peer in self._sleeve_capable
@@ -377,7 +381,7 @@ class LinkManager:
 
     def stand_by(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
-        self._standby.asked(client, trio.current_time())
+        self._standby.record_request(client, trio.current_time())
         self._reconciler.trigger()
 
     def _prune_adopted(self) -> None:
@@ -396,7 +400,8 @@ class LinkManager:
             )
 
     def _decide(self) -> None:
-        self._underlay, self._connected = self._own_addresses(), self._connected_peers()
+        self._underlay = self._own_addresses()
+        self._connected = self._connected_peers()
         self._advertise()
         peers = self._peers()
         links = self._with_tunnels(
@@ -407,7 +412,7 @@ class LinkManager:
                     encrypts=bool(self._settings.passwords),
                     own_addresses=self._underlay,
                     trusted_subnets=self._settings.trusted_subnets,
-                    ability=self._ability,
+                    capabilities=self._capabilities,
                 )
                 for peer in peers
             ],
@@ -433,20 +438,25 @@ class LinkManager:
 
     def _record_starts(self, links: Sequence[LinkDecision]) -> None:
         """Record the time at which each reachable peer's link entered its current mode."""
-        reachable, now = self._mesh.reachable(), trio.current_time()
+        reachable = self._mesh.reachable()
+        now = trio.current_time()
         modes = {link.peer: link.mode for link in links if link.peer in reachable}
-        kept = {peer: start for peer, start in self._since.items() if modes.get(peer) == start[0]}
-        self._since = {peer: kept.get(peer, (mode, now)) for peer, mode in modes.items()}
+        kept = {peer: start for peer, start in self._mode_since.items() if modes.get(peer) == start[0]}
+        self._mode_since = {peer: kept.get(peer, (mode, now)) for peer, mode in modes.items()}
 
     def _own_addresses(self) -> tuple[IPAddress, ...]:
         """Return this host's underlay addresses, from `--advertise-address` or else from auto-detection."""
         if self._settings.advertise_address:
             return self._settings.advertise_address
-        reported = (_seen(view.features.get(OBSERVED_ADDRESS)) for view in self._mesh.connections() if view.established)
-        seen = self._confirmed.union(address for address in reported if address is not None)
-        found = self._datapath.underlay_addresses(seen)
-        self._confirmed = seen & frozenset(found)
-        return found
+        reported = (
+            _observed_address(view.features.get(OBSERVED_ADDRESS))
+            for view in self._mesh.connections()
+            if view.established
+        )
+        seen = self._observed_addresses.union(address for address in reported if address is not None)
+        addresses = self._datapath.underlay_addresses(seen)
+        self._observed_addresses = seen & frozenset(addresses)
+        return addresses
 
     def _connected_peers(self) -> dict[PeerName, str]:
         """Return the addresses of the connected peers. The caller polls this method to detect new connections."""
@@ -461,8 +471,8 @@ class LinkManager:
 
     def _without_broken_vxlan(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Select a fallback mode for links whose plain VXLAN probes fail, and record which paths to probe."""
-        self._sleeve_capable = {peer.name for peer in peers if peer.sleeve and self._ability.sleeve}
-        provers = {peer.name for peer in peers if peer.proves}
+        self._sleeve_capable = {peer.name for peer in peers if peer.sleeve and self._capabilities.sleeve}
+        provers = {peer.name for peer in peers if peer.answers_probes}
         rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
         slow_s = max(self._programming_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
@@ -476,10 +486,10 @@ class LinkManager:
             for link in links
             if link.mode == MODE_VXLAN and link.address is not None and link.peer in self._sleeve_capable & provers
         }
-        self._to_prove = to_prove
-        broken = self._prover.broken()
+        self._paths_to_probe = to_prove
+        broken = self._prober.broken()
         self._degraded = {peer: way.address for peer, way in to_prove.items() if peer in broken}
-        translated = {peer.name for peer in peers if is_translated(peer, self._underlay)}
+        translated = {peer.name for peer in peers if is_behind_nat(peer, self._underlay)}
         return [
             degrade(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
             if link.peer in self._degraded
@@ -494,14 +504,14 @@ class LinkManager:
         desired = [
             (peer, link)
             for peer, link in zip(peers, links, strict=True)
-            if wants_tunnel(peer, link, encrypts=bool(self._settings.passwords), ability=self._ability)
+            if wants_tunnel(peer, link, encrypts=bool(self._settings.passwords), capabilities=self._capabilities)
         ]
-        found = (self._counterpart(peer, link) for peer, link in desired)
-        self._secure.set_peers([counterpart for counterpart in found if counterpart is not None])
+        remote_peers = (self._remote_peer(peer, link) for peer, link in desired)
+        self._secure.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
         tunnels = self._secure.links()
-        return [improve(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
+        return [upgrade(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
-    def _counterpart(self, peer: PeerUnderlay, link: LinkDecision) -> "RemotePeer | None":
+    def _remote_peer(self, peer: PeerUnderlay, link: LinkDecision) -> "RemotePeer | None":
         """Return a peer's parameters for an encrypted tunnel; None if its public key or the route to it is unknown."""
         from weave.net import RemotePeer
 
@@ -512,18 +522,18 @@ class LinkManager:
         return RemotePeer(
             peer.name,
             static_key_of(identity),
-            self._claims.get(peer.name, TunnelSupport()),
+            self._tunnel_support.get(peer.name, TunnelSupport()),
             way,
-            is_translated(peer, self._underlay),
+            is_behind_nat(peer, self._underlay),
             self._mesh.is_reachable(peer.name),
         )
 
-    def _record_claim(self, peer: PeerView) -> None:
+    def _record_tunnel_support(self, peer: PeerView) -> None:
         """Record which kinds of encrypted tunnel a peer advertises support for."""
         try:
-            self._claims[peer.name] = read_features(peer.features)
+            self._tunnel_support[peer.name] = read_features(peer.features)
         except RemoteError as exc:
-            self._claims[peer.name] = TunnelSupport()
+            self._tunnel_support[peer.name] = TunnelSupport()
             log.warning("cannot parse the feature list of a peer", extra=fields(peer=peer.name, reason=exc))
 
     def _peers(self) -> list[PeerUnderlay]:
@@ -538,7 +548,7 @@ class LinkManager:
             host = None if connection is None else host_of(connection.address)
             advertised = _valid(peer.addresses, ip_address)
             self._record_sleeve_peer(peer, host, advertised)
-            self._record_claim(peer)
+            self._record_tunnel_support(peer)
             result.append(
                 PeerUnderlay(
                     name=peer.name,
@@ -548,10 +558,10 @@ class LinkManager:
                     encrypts=bool(peer.features.get(ENCRYPTED)),
                     sleeve=bool(peer.features.get(CAN_SLEEVE)),
                     vxlan=peer.features.get(CAN_VXLAN) is not False,
-                    proves=peer.features.get(PROVES) is True,
-                    trusts_us=trusts if isinstance(trusts, bool) else None,
+                    answers_probes=peer.features.get(PROVES) is True,
+                    trusts_local_host=trusts if isinstance(trusts, bool) else None,
                     trusted_subnets=_valid(peer.trusted_subnets, ip_network),
-                    sees_us=_seen(reported.get(OBSERVED_ADDRESS)),
+                    observed_address=_observed_address(reported.get(OBSERVED_ADDRESS)),
                 )
             )
         return result
@@ -563,19 +573,19 @@ class LinkManager:
             return
         hosts = dict.fromkeys([*([] if host is None else [host]), *advertised])
         self._sleeve_peers[peer.name] = PeerConfig(
-            peer.name, Key(static_key_of(identity)), tuple((str(item), peer.control_port) for item in hosts)
+            peer.name, Key(static_key_of(identity)), tuple((str(host), peer.control_port) for host in hosts)
         )
 
 
 def _valid(texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:
     """Parse the addresses or subnets that a peer advertises, and skip invalid values."""
-    found = []
+    parsed = []
     for text in texts:
         with suppress(ValueError):
-            found.append(parse(text))
-    return tuple(found)
+            parsed.append(parse(text))
+    return tuple(parsed)
 
 
-def _seen(value: object) -> IPAddress | None:
+def _observed_address(value: object) -> IPAddress | None:
     """Parse this host's address as observed by a peer; None if it is missing or invalid."""
     return ip_address(value) if isinstance(value, bytes) and len(value) in (4, 16) else None

@@ -34,7 +34,8 @@ class LinkedPeers:
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
-        own, inter = self._mesh.core.peers(), self._inter_cluster()
+        own = self._mesh.core.peers()
+        inter = self._inter_cluster()
         if inter is None:
             return own
         return sorted(
@@ -43,12 +44,14 @@ class LinkedPeers:
 
     def reachable(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""
-        own, inter = self._mesh.core.reachable(), self._inter_cluster()
+        own = self._mesh.core.reachable()
+        inter = self._inter_cluster()
         return own if inter is None else own | (inter.core.reachable() & self.joined)
 
     def connections(self) -> list[ConnectionView]:
         """Return the control connections of this peer."""
-        own, inter = self._mesh.core.connections(), self._inter_cluster()
+        own = self._mesh.core.connections()
+        inter = self._inter_cluster()
         return (
             own if inter is None else [*own, *(view for view in inter.core.connections() if view.peer in self.joined)]
         )

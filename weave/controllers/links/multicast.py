@@ -58,7 +58,7 @@ class GroupDirectory:
 
     def __init__(self) -> None:
         self.local = Membership(frozenset(), everything=False)
-        self._claims: dict[PeerName, set[bytes]] = {}
+        self._members: dict[PeerName, set[bytes]] = {}
         self._reporting_since: dict[PeerName, float] = {}
         self._known_since: dict[Mac, float] = {}
         self._deadline = inf
@@ -67,36 +67,36 @@ class GroupDirectory:
         """Set the groups that this host's containers have joined."""
         self.local = membership
 
-    def claim(self, owner: PeerName, key: bytes, *, holds: bool) -> bool:
+    def set_membership(self, owner: PeerName, key: bytes, *, is_member: bool) -> bool:
         """Record a peer's multicast membership entry; return whether the entry is valid."""
-        if not holds:
-            self._claims.get(owner, set()).discard(key)
+        if not is_member:
+            self._members.get(owner, set()).discard(key)
             return True
         if key != ALL_GROUPS and not (len(key) == MAC_BYTES and is_pruned(Mac(key))):
             return False
-        self._claims.setdefault(owner, set()).add(key)
+        self._members.setdefault(owner, set()).add(key)
         return True
 
     def set_reporting(self, peers: Collection[PeerName], now: float) -> None:
         """Set the reachable peers that report multicast membership. All other peers receive every multicast group."""
         self._reporting_since = {peer: self._reporting_since.get(peer, now) for peer in peers}
-        self._claims = {peer: keys for peer, keys in self._claims.items() if keys}
+        self._members = {peer: keys for peer, keys in self._members.items() if keys}
 
     def receivers(self, remotes: Collection[PeerName], now: float) -> Receivers:
         """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
         reporting = {peer for peer in peers if self._reporting_since.get(peer, now) + SETTLE_S <= now}
-        unfiltered = {peer for peer in peers if peer not in reporting or ALL_GROUPS in self._claims.get(peer, ())}
-        claimed = {Mac(key) for keys in self._claims.values() for key in keys if key != ALL_GROUPS}
+        unfiltered = {peer for peer in peers if peer not in reporting or ALL_GROUPS in self._members.get(peer, ())}
+        claimed = {Mac(key) for keys in self._members.values() for key in keys if key != ALL_GROUPS}
         self._known_since = {mac: self._known_since.get(mac, now) for mac in sorted(claimed | self.local.macs)}
         waits = [since + SETTLE_S for since in (*self._known_since.values(), *self._reporting_since.values())]
         self._deadline = min((until for until in waits if until > now), default=inf)
-        found = {
-            mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._claims.get(peer, ())})
+        by_mac = {
+            mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._members.get(peer, ())})
             for mac, since in self._known_since.items()
             if since + SETTLE_S <= now
         }
-        return {mac: chosen for mac, chosen in found.items() if chosen != peers}
+        return {mac: chosen for mac, chosen in by_mac.items() if chosen != peers}
 
     def deadline(self) -> float:
         """Return the next time at which flooding may stop, because a group or peer has been known for `SETTLE_S`."""
@@ -135,7 +135,7 @@ class Multicast:
     def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
         """Apply gossiped changes to the multicast group memberships of other peers."""
         for change in changes:
-            self.refused += not self.groups.claim(change.owner, change.key, holds=change.value is not None)
+            self.refused += not self.groups.set_membership(change.owner, change.key, is_member=change.value is not None)
         self.on_changed()
 
     def receivers(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
@@ -167,11 +167,11 @@ class Multicast:
             await trio.sleep(interval_s)
 
     async def _publish_changes(self) -> None:
-        found = self._datapath.members()
-        if found == self.groups.local:
+        membership = self._datapath.members()
+        if membership == self.groups.local:
             return
-        self.groups.set_local(found)
-        desired = {ALL_GROUPS} if found.everything else {bytes(mac) for mac in found.macs}
+        self.groups.set_local(membership)
+        desired = {ALL_GROUPS} if membership.everything else {bytes(mac) for mac in membership.macs}
         for key in sorted(desired - self._published):
             self._mesh.publish(CHANNEL, key, _VALUE)
         for key in sorted(self._published - desired):

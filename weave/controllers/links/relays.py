@@ -21,7 +21,7 @@ REQUEST_TTL_S = 60.0
 """How long a request is valid. It survives the loss of two refreshes."""
 
 
-class Standby:
+class StandbySessions:
     """Tracks the sleeve sessions that stay open in case a relay is needed: requested by this host, or by its peers."""
 
     def __init__(self) -> None:
@@ -30,19 +30,21 @@ class Standby:
         self._requested: frozenset[PeerName] = frozenset()
         self._repeat_at = inf
 
-    def asked(self, client: PeerName, now: float) -> None:
+    def record_request(self, client: PeerName, now: float) -> None:
         """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
         self._clients[client] = now + REQUEST_TTL_S
 
     def choose(
-        self, cut_off: Mapping[PeerName, frozenset[PeerName]], able: Collection[PeerName], now: float
+        self, unreachable: Mapping[PeerName, frozenset[PeerName]], candidates: Collection[PeerName], now: float
     ) -> list[PeerName]:
-        """Choose relays for the peers in `cut_off`; return the relays to ask now to keep a sleeve session open.
+        """Choose relays for the peers in `unreachable`; return the relays to ask now to keep a sleeve session open.
 
-        `cut_off` maps each peer that may need a relay to the hosts that are connected to both that peer and this host.
-        Those hosts are preferred among `able`, the hosts that can relay.
+        `unreachable` maps each peer that may need a relay to the hosts that are connected to both that peer and this
+        host. Those hosts are preferred among `candidates`, the hosts that can relay.
         """
-        self._relays = frozenset(helper for between in cut_off.values() for helper in _best(able, between))
+        self._relays = frozenset(
+            helper for between in unreachable.values() for helper in _best_relays(candidates, between)
+        )
         if not self._relays:
             self._repeat_at = inf
             return []
@@ -63,7 +65,7 @@ class Standby:
         return min(self._repeat_at, *self._clients.values(), inf)
 
 
-def unreached(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:
+def peers_needing_relay(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:
     """Return the peers whose sleeve session is down or relayed. Omit idle links and peers without a status."""
     return frozenset(
         peer
@@ -72,5 +74,5 @@ def unreached(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus])
     )
 
 
-def _best(able: Collection[PeerName], between: frozenset[PeerName]) -> list[PeerName]:
-    return sorted(able, key=lambda peer: (peer not in between, peer))[:RELAYS_PER_PEER]
+def _best_relays(candidates: Collection[PeerName], peers: frozenset[PeerName]) -> list[PeerName]:
+    return sorted(candidates, key=lambda peer: (peer not in peers, peer))[:RELAYS_PER_PEER]

@@ -1,7 +1,7 @@
 """Choose the link mode and the underlay address for each peer. No I/O.
 
 If either host has a password, unencrypted VXLAN is used only if each host trusts the other's address. If the link needs
-encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `improve` upgrades the
+encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `upgrade` upgrades the
 link to an encrypted kernel tunnel if both kernels support one and a probe has succeeded. If the link needs the sleeve
 and either host does not support the sleeve, the mode is `none`. Each decision includes the reason why no faster mode is
 used.
@@ -28,21 +28,21 @@ class PeerUnderlay:
     advertised: tuple[IPAddress, ...]
     encrypts: bool
     """The peer runs with a password."""
-    trusts_us: bool | None
+    trusts_local_host: bool | None
     """Whether the peer trusts this host's address, as sent in the handshake; None without a direct connection."""
     trusted_subnets: tuple[IPNetwork, ...]
     sleeve: bool = False
     """The peer can use the sleeve."""
     vxlan: bool = True
     """The peer allows plain VXLAN."""
-    proves: bool = False
+    answers_probes: bool = False
     """The peer answers probes of plain VXLAN."""
-    sees_us: IPAddress | None = None
+    observed_address: IPAddress | None = None
     """This host's address as the peer observes it; None without a direct connection."""
 
 
 @dataclass(frozen=True, slots=True)
-class Ability:
+class LinkCapabilities:
     """The link modes that this host supports and has enabled."""
 
     sleeve: bool
@@ -71,7 +71,7 @@ def decide_link(
     encrypts: bool,
     trusted_subnets: Sequence[IPNetwork],
     own_addresses: Sequence[IPAddress],
-    ability: Ability,
+    capabilities: LinkCapabilities,
 ) -> LinkDecision:
     """Choose the link mode for `peer`: VXLAN, the sleeve or none.
 
@@ -81,14 +81,14 @@ def decide_link(
     plain = "no password is set"
     if encrypts or peer.encrypts:
         plain = "both ends trust this underlay"
-    reason = _against_vxlan(peer, address, ability) or (
-        _distrust(peer, address, trusted_subnets, own_addresses) if encrypts or peer.encrypts else None
+    reason = _vxlan_unavailable_reason(peer, address, capabilities) or (
+        _untrusted_reason(peer, address, trusted_subnets, own_addresses) if encrypts or peer.encrypts else None
     )
     if reason is None:
         return LinkDecision(peer.name, peer.nickname, MODE_VXLAN, address, plain, address)
-    if ability.sleeve and peer.sleeve:
+    if capabilities.sleeve and peer.sleeve:
         return LinkDecision(peer.name, peer.nickname, MODE_SLEEVE, address, reason)
-    lack = "this host has no TAP devices" if not ability.sleeve else "that peer has no TAP devices"
+    lack = "this host has no TAP devices" if not capabilities.sleeve else "that peer has no TAP devices"
     return LinkDecision(peer.name, peer.nickname, MODE_NONE, address, f"{reason}; no sleeve: {lack}")
 
 
@@ -104,28 +104,28 @@ def degrade(decision: LinkDecision, reason: str) -> LinkDecision:
     return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}", codes=codes)
 
 
-def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, ability: Ability) -> bool:
+def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, capabilities: LinkCapabilities) -> bool:
     """Return whether to upgrade a link from its selected mode to an encrypted kernel tunnel."""
     return (
         decision.mode != MODE_VXLAN
         and decision.address is not None
         and encrypts
         and peer.encrypts
-        and ability.vxlan
+        and capabilities.vxlan
         and peer.vxlan
     )
 
 
-def is_translated(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
+def is_behind_nat(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
     """Return whether there is NAT between the hosts: one host's observed source IP is not among its own IPs."""
-    return _is_foreign(peer.connected_from, peer.advertised) or _is_foreign(peer.sees_us, own_addresses)
+    return _is_foreign(peer.connected_from, peer.advertised) or _is_foreign(peer.observed_address, own_addresses)
 
 
-def _is_foreign(seen: IPAddress | None, own: Sequence[IPAddress]) -> bool:
-    return seen is not None and bool(own) and seen not in own
+def _is_foreign(observed: IPAddress | None, local_addresses: Sequence[IPAddress]) -> bool:
+    return observed is not None and bool(local_addresses) and observed not in local_addresses
 
 
-def improve(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
+def upgrade(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
     """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to the link's explanation."""
     reason = "; ".join(filter(None, (decision.reason, secure.describe())))
     if secure.mode is None:
@@ -133,18 +133,20 @@ def improve(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
     return replace(decision, mode=secure.mode.link_mode, vtep=secure.vtep, reason=reason)
 
 
-def _against_vxlan(peer: PeerUnderlay, address: IPAddress | None, ability: Ability) -> str | None:
+def _vxlan_unavailable_reason(
+    peer: PeerUnderlay, address: IPAddress | None, capabilities: LinkCapabilities
+) -> str | None:
     """Return the reason why VXLAN to the peer is unavailable or disabled; None if VXLAN can be used."""
     if address is None:
         return "no underlay address of this peer is known"
-    if not ability.vxlan:
+    if not capabilities.vxlan:
         return "VXLAN is switched off on this host"
     if not peer.vxlan:
         return "VXLAN is switched off on that peer"
     return None
 
 
-def _distrust(
+def _untrusted_reason(
     peer: PeerUnderlay,
     address: IPAddress | None,
     trusted_subnets: Sequence[IPNetwork],
@@ -153,7 +155,7 @@ def _distrust(
     """Return why the link to a peer needs encryption; None if each host has the other in `--trusted-subnets`."""
     if address is None or not within(address, trusted_subnets):
         return f"a password is set and {address} is not in --trusted-subnets of this host"
-    they_trust = peer.trusts_us
+    they_trust = peer.trusts_local_host
     if they_trust is None:
         they_trust = any(within(own, peer.trusted_subnets) for own in own_addresses)
     if not they_trust:
@@ -166,7 +168,7 @@ def within(address: IPAddress, subnets: Sequence[IPNetwork]) -> bool:
     return any(address in subnet for subnet in subnets)
 
 
-def _same_family(advertised: Sequence[IPAddress], own: Sequence[IPAddress]) -> IPAddress | None:
+def _same_family(advertised: Sequence[IPAddress], local_addresses: Sequence[IPAddress]) -> IPAddress | None:
     """Return the peer's first advertised address in an address family that this host also has."""
-    families = {address.version for address in own}
+    families = {address.version for address in local_addresses}
     return next((address for address in advertised if address.version in families), None)

@@ -83,7 +83,7 @@ class NameServers:
         settings: Settings,
         record_store: RecordStore,
         mesh: MeshService,
-        me: PeerName,
+        local_peer: PeerName,
         endpoints: Callable[[], Iterable[Endpoint]],
         synced: Synced,
     ) -> None:
@@ -102,10 +102,10 @@ class NameServers:
         self._record_store = record_store
         self._kernel = DnsAddresses(settings.bridge, settings.dns_addresses)
         self._mesh = mesh
-        self._me = me
+        self._local_peer = local_peer
         self._endpoints = endpoints
         self._recent = RecentPeers()
-        self._own: tuple[IPAddress, ...] = ()
+        self._bridge_addresses: tuple[IPAddress, ...] = ()
         """Addresses of the bridge, without the shared ones."""
         self._synced = synced
         self._stale = trio.Event()
@@ -121,9 +121,9 @@ class NameServers:
             warnings=read_errors(codes.DNS_NOT_LISTENING, lambda: self.server.problems),
         )
 
-    def bridge_has(self, addresses: Sequence[IPInterface]) -> None:
+    def set_bridge_addresses(self, addresses: Sequence[IPInterface]) -> None:
         """Serve DNS on these bridge addresses, and on the shared DNS addresses (`--dns-address`)."""
-        self._own = tuple(address.ip for address in addresses)
+        self._bridge_addresses = tuple(address.ip for address in addresses)
         self._listen()
 
     def endpoints_changed(self) -> None:
@@ -163,8 +163,8 @@ class NameServers:
 
     def _listen(self) -> None:
         shared = self._kernel.addresses if self._synced.is_set() else ()
-        self._port.set_addresses((*self._own, *shared))
-        self.server.listen(self._own, shared=shared)
+        self._port.set_addresses((*self._bridge_addresses, *shared))
+        self.server.listen(self._bridge_addresses, shared=shared)
 
     async def _forget_peers(self) -> None:
         while True:
@@ -176,19 +176,19 @@ class NameServers:
         silent = {peer.name for peer in self._mesh.core.peers() if peer.features.get(ANSWERS_NAMES) is False}
         silent |= self._recent.returning(trio.current_time())
         version = self._kernel.addresses[-1].version
-        found: dict[PeerName, IPAddress] = {}
+        servers: dict[PeerName, IPAddress] = {}
         for endpoint in self._endpoints():
-            fitting = sorted(item.ip for item in endpoint.addresses if item.version == version)
+            fitting = sorted(address.ip for address in endpoint.addresses if address.version == version)
             if fitting and endpoint.container == EXPOSE_IDENT and endpoint.peer not in (None, *silent):
-                found[PeerName(str(endpoint.peer))] = fitting[0]
-        return next_in_turn(found, self._me)
+                servers[PeerName(str(endpoint.peer))] = fitting[0]
+        return next_servers(servers, self._local_peer)
 
 
-def next_in_turn(servers: Mapping[PeerName, IPAddress], me: PeerName) -> list[IPAddress]:
+def next_servers(servers: Mapping[PeerName, IPAddress], local_peer: PeerName) -> list[IPAddress]:
     """Return the DNS server IPs of the peers that follow this peer in name order.
 
     Each host thus forwards its queries to different peers, which spreads the load.
     """
     names = sorted(servers)
-    following = [name for name in names if name > me] + [name for name in names if name < me]
+    following = [name for name in names if name > local_peer] + [name for name in names if name < local_peer]
     return [servers[name] for name in following[:MAX_SERVERS]]

@@ -49,7 +49,7 @@ class ServiceNames:
         for key, document in sorted(rows.items()):
             with suppress(BadService, ValueError):  # written by another version; the agent sends it again
                 self._apply(key.decode(), read_service(json.loads(document)), document)
-        self._notify_catalogue()
+        self._notify_record_store()
 
     async def update(self, data: bytes) -> None:
         """Apply a service update from the Kubernetes agent; persist only the changed services."""
@@ -79,7 +79,7 @@ class ServiceNames:
             self._apply(key, service, document)
         for key in gone:
             self._apply(key, None, b"")
-        self._notify_catalogue()
+        self._notify_record_store()
 
     def _apply(self, key: str, service: ClusterService | None, document: bytes) -> None:
         assert self._zone is not None
@@ -89,6 +89,6 @@ class ServiceNames:
         else:
             self._stored[key] = document
 
-    def _notify_catalogue(self) -> None:
+    def _notify_record_store(self) -> None:
         if self._record_store is not None:
             self._record_store.cluster_changed()

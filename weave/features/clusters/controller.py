@@ -28,7 +28,7 @@ from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
-from weave.features.clusters.exchange import Exporter, Importer, Imports
+from weave.features.clusters.exchange import Exporter, Importer, ImportTargets
 from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
 from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
 from weave.features.clusters.kernel_routes import ClusterRoutes
@@ -65,16 +65,16 @@ RENDEZVOUS_RESYNC_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterHost:
+class ClusterDependencies:
     """The router components that the `Clusters` controller depends on."""
 
-    me: PeerName
+    local_peer: PeerName
     mesh: MeshService
     inter_cluster: InterClusterService
     store: Store
     persister: Persister
     linked: LinkedPeers
-    imports: Imports
+    imports: ImportTargets
     routes: ClusterRoutes
     network_of: Callable[[IPAddress], str]
     """Returns the name of an address's Docker network."""
@@ -92,16 +92,22 @@ class Clusters:
     """Owns the registry of clusters and the inter-cluster mesh."""
 
     def __init__(
-        self, local: Cluster, network_ranges: Sequence[IPNetwork], cluster_peers: Sequence[str], host: ClusterHost
+        self,
+        local: Cluster,
+        network_ranges: Sequence[IPNetwork],
+        cluster_peers: Sequence[str],
+        host: ClusterDependencies,
     ) -> None:
         self.state = ClusterState(local, network_ranges)
-        self.exporter = Exporter(host.me, host.mesh, host.inter_cluster, host.network_of, host.pod_labels)
+        self.exporter = Exporter(host.local_peer, host.mesh, host.inter_cluster, host.network_of, host.pod_labels)
         self.on_members_changed = Hook[[]]()
-        self._host, self._inter, self._cluster_peers = host, host.inter_cluster, tuple(cluster_peers)
-        self._importer = Importer(self._inter, host.imports)
+        self._host = host
+        self._inter_cluster = host.inter_cluster
+        self._cluster_peers = tuple(cluster_peers)
+        self._importer = Importer(self._inter_cluster, host.imports)
         self._registry = ReplicatedMap(
-            self._inter,
-            host.me,
+            self._inter_cluster,
+            host.local_peer,
             InterClusterStore(host.store),
             REGISTRY,
             self.state.registry,
@@ -137,7 +143,8 @@ class Clusters:
         self._connect()
 
     def _connect(self) -> None:
-        mesh, inter = self._host.mesh, self._inter
+        mesh = self._host.mesh
+        inter = self._inter_cluster
         features = {CLUSTER: str(self.state.local)}
         mesh.hello_features.subscribe(lambda: features)
         mesh.on_invited.subscribe(self._admit)
@@ -152,7 +159,7 @@ class Clusters:
     @property
     def base_component(self) -> Component:
         """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
-        return Component(name="inter-cluster mesh", tasks=(self._inter.run,), admit_peer=self._admit_peer)
+        return Component(name="inter-cluster mesh", tasks=(self._inter_cluster.run,), admit_peer=self._admit_peer)
 
     @property
     def component(self) -> Component:
@@ -179,23 +186,24 @@ class Clusters:
 
     def reports(self) -> list[ClusterReport]:
         """Return the name, IP ranges, state and host counts of each cluster, the local cluster first."""
-        return self.state.reports(self._inter.core.reachable())
+        return self.state.reports(self._inter_cluster.core.reachable())
 
     def endpoints(self) -> list[JoinedEndpointReport]:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
-        table, peers = self._host.imports.endpoints, self.state.joined_peers()
+        table = self._host.imports.endpoints
+        peers = self.state.joined_peers()
         table.reachable(self._host.linked.reachable())
         return [
             {
-                "cluster": peers[one.peer].name,
-                "addresses": [str(address.ip) for address in one.addresses],
-                "mac": one.mac,
-                "labels": dict(one.labels),
-                "host": one.container == EXPOSE_IDENT,
-                "kubernetes_labels": self._importer.pod_labels(one.peer, one.mac).value,
+                "cluster": peers[endpoint.peer].name,
+                "addresses": [str(address.ip) for address in endpoint.addresses],
+                "mac": endpoint.mac,
+                "labels": dict(endpoint.labels),
+                "host": endpoint.container == EXPOSE_IDENT,
+                "kubernetes_labels": self._importer.pod_labels(endpoint.peer, endpoint.mac).value,
             }
-            for one in table.endpoints()
-            if one.peer in peers
+            for endpoint in table.endpoints()
+            if endpoint.peer in peers
         ]
 
     def hosts(self, name: str) -> list[PeerName]:
@@ -210,7 +218,7 @@ class Clusters:
         """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
         own = self._host.mesh.core.nicknames()
         return {
-            self._host.me: self.state.local,
+            self._host.local_peer: self.state.local,
             **{
                 peer: cluster
                 for peer, cluster in self.state.peers.items()
@@ -232,7 +240,9 @@ class Clusters:
         if not self.state.registered():
             raise Conflict(f"the cluster {cluster.name} has not joined any other cluster")
         unreachable = [row["Name"] for row in self.reports() if row["State"] == UNREACHABLE and row["Name"] != name]
-        await self._registry.put(cluster, False, above=1)  # every host of a cluster may register it with version 1
+        await self._registry.put(
+            cluster, False, above_version=1
+        )  # every host of a cluster may register it with version 1
         return unreachable
 
     # --- handshakes ----------------------------------------------------------------------------------------------
@@ -254,7 +264,8 @@ class Clusters:
 
     async def _admit(self, hello: Hello) -> None:
         """Register the cluster that has redeemed an invitation, so that no other cluster can take its range."""
-        remote, version = cluster_in(hello.features), hello.features.get(JOIN_VERSION)
+        remote = cluster_in(hello.features)
+        version = hello.features.get(JOIN_VERSION)
         if remote is None or not isinstance(version, int):
             return  # the invitation admits a host of the local cluster
         async with self._admitting:
@@ -263,7 +274,9 @@ class Clusters:
                 raise LinkClosed(refusal[1])
             try:
                 await self._registry.put(
-                    remote.within_families(self.state.network_ranges), True, above=min(version, MAX_VERSION // 2)
+                    remote.within_families(self.state.network_ranges),
+                    True,
+                    above_version=min(version, MAX_VERSION // 2),
                 )
             except WeaveError as exc:
                 raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
@@ -278,11 +291,12 @@ class Clusters:
 
     def _refresh(self) -> None:
         """Select the joined clusters again, because the peers have changed or a cluster has joined or left."""
-        state, before = self.state, set(self.state.joined)
+        state = self.state
+        before = set(self.state.joined)
         state.update(
             {
                 peer.name: cluster
-                for peer in self._inter.core.peers()
+                for peer in self._inter_cluster.core.peers()
                 if (cluster := cluster_in(peer.features)) is not None
             }
         )
@@ -300,8 +314,8 @@ class Clusters:
     async def _select_rendezvous(self) -> None:
         """Select the rendezvous relays, and the peers to which the sleeve link may become idle."""
         linked = self._host.linked
-        relays = rendezvous_relays(self._inter.core.peers(), self.members())
-        on_demand = on_demand_peers(self._host.me, linked.joined, relays)
+        relays = rendezvous_relays(self._inter_cluster.core.peers(), self.members())
+        on_demand = on_demand_peers(self._host.local_peer, linked.joined, relays)
         if (relays, on_demand) != (linked.rendezvous, linked.on_demand):
             linked.set_rendezvous(relays, on_demand)
             self._host.imports.links_changed()
@@ -326,7 +340,7 @@ class Clusters:
         )
         targets = frozenset((*self._cluster_peers, *neighbours))
         if targets != self._targets:
-            self._inter.connect(sorted(targets), replace=True)
+            self._inter_cluster.connect(sorted(targets), replace=True)
             self._targets = targets
 
     def _update_routes(self) -> None:
@@ -349,19 +363,19 @@ class Clusters:
         now = trio.current_time()
         self._closing = {
             view.peer: self._closing.get(view.peer, now + DISCONNECT_DELAY_S)
-            for view in self._inter.core.connections()
+            for view in self._inter_cluster.core.connections()
             if self.state.check_responder(cluster_in(view.features)) is not None
         }
         for peer, due in self._closing.items():
             if now >= due:
-                self._inter.disconnect(peer, Reason.CLUSTER_LEFT.sentence)
+                self._inter_cluster.disconnect(peer, Reason.CLUSTER_LEFT.sentence)
             else:
                 self._cleanup.trigger_at(due)
 
     # --- status --------------------------------------------------------------------------------------------------
 
     def _health(self) -> ClusterHealth:
-        core = self._inter.core
+        core = self._inter_cluster.core
         return ClusterHealth(
             self.state,
             core.nicknames(),
@@ -379,12 +393,12 @@ class Clusters:
             )
 
     def _locate(self, address: IPAddress) -> EndpointReport | None:
-        nicknames = self._inter.core.nicknames()
+        nicknames = self._inter_cluster.core.nicknames()
         return next(
             (
-                endpoint_report(one, one.peer, nicknames.get(one.peer, ""), is_local=False)
-                for one in self._host.imports.endpoints.at(address)
-                if one.peer is not None
+                endpoint_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False)
+                for endpoint in self._host.imports.endpoints.at(address)
+                if endpoint.peer is not None
             ),
             None,
         )
@@ -403,7 +417,8 @@ class Clusters:
 
     def _disconnected(self) -> Iterator[str]:
         yield from (unreachable_text(row["Name"]) for row in self.reports() if row["State"] == UNREACHABLE)
-        own, core = self._host.mesh.core.reachable(), self._inter.core
+        own = self._host.mesh.core.reachable()
+        core = self._inter_cluster.core
         missing = [
             peer
             for peer, cluster in self.state.peers.items()
@@ -431,7 +446,7 @@ class Clusters:
             yield from failed
 
     def _failed_peers(self) -> Iterator[str]:
-        for target in self._inter.core.targets():
+        for target in self._inter_cluster.core.targets():
             is_failing = target.state in ("failed", "retrying") and Reason.SELF_CONNECTION.sentence not in target.info
             if target.user and target.address in self._cluster_peers and is_failing:
                 yield f"cannot connect to --cluster-peer {target.address}: {target.info}"
@@ -443,5 +458,7 @@ class Clusters:
         )
 
     def _refused(self) -> Counter[str]:
-        counts = Counter({f"inter-cluster {reason}": count for reason, count in self._inter.core.refused.items()})
+        counts = Counter(
+            {f"inter-cluster {reason}": count for reason, count in self._inter_cluster.core.refused.items()}
+        )
         return counts + self._importer.refused + Counter({"bad cluster": self._registry.refused})

@@ -34,7 +34,7 @@ class Exporter:
 
     def __init__(
         self,
-        me: PeerName,
+        local_peer: PeerName,
         mesh: MeshService,
         inter_cluster: MeshService,
         network_of: Callable[[IPAddress], str],
@@ -47,7 +47,10 @@ class Exporter:
             impact="other clusters do not receive this host's containers and names",
         )
         self._pod_labels = pod_labels
-        self._me, self._mesh, self._inter_cluster, self._network_of = me, mesh, inter_cluster, network_of
+        self._local_peer = local_peer
+        self._mesh = mesh
+        self._inter_cluster = inter_cluster
+        self._network_of = network_of
         self._stale = set(SHARED_CHANNELS)
 
     def channel_changed(self, channel: str) -> None:
@@ -60,12 +63,14 @@ class Exporter:
         for channel in sorted(self._stale):
             desired = {
                 entry.key: entry.value
-                for entry in self._mesh.core.entries_of(channel, self._me)
+                for entry in self._mesh.core.entries_of(channel, self._local_peer)
                 if channel != names.CHANNEL or self._is_public(entry)
             }
             if channel == endpoints.CHANNEL:
                 desired = with_pod_labels(desired, self._pod_labels)
-            present = {entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._me)}
+            present = {
+                entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._local_peer)
+            }
             for key in sorted(desired.keys() | present.keys()):
                 if desired.get(key) != present.get(key):
                     self._inter_cluster.publish(channel, key, desired.get(key))
@@ -80,7 +85,7 @@ class Exporter:
 
 
 @dataclass(frozen=True, slots=True)
-class Imports:
+class ImportTargets:
     """The components that receive the endpoints, DNS names and multicast groups of joined clusters."""
 
     endpoints: EndpointTable
@@ -92,9 +97,10 @@ class Imports:
 class Importer:
     """Imports the DNS names, endpoints and multicast groups of other clusters, for as long as they are joined."""
 
-    def __init__(self, inter_cluster: MeshService, imports: Imports) -> None:
+    def __init__(self, inter_cluster: MeshService, imports: ImportTargets) -> None:
         self.refused: Counter[str] = Counter()
-        self._inter_cluster, self._imports = inter_cluster, imports
+        self._inter_cluster = inter_cluster
+        self._imports = imports
         self._peers: Mapping[PeerName, Cluster] = {}
         self._pod_labels: dict[tuple[PeerName, str], PodLabels] = {}
 
@@ -104,7 +110,8 @@ class Importer:
 
     def set_peers(self, peers: Mapping[PeerName, Cluster]) -> None:
         """Set the peers of the joined clusters. Call this also when their reachability changes."""
-        before, self._peers = self._peers, peers
+        before = self._peers
+        self._peers = peers
         core = self._inter_cluster.core
         changed = sorted(peer for peer in before.keys() | peers.keys() if before.get(peer) != peers.get(peer))
         for channel in SHARED_CHANNELS if changed else ():
@@ -141,16 +148,19 @@ class Importer:
             record_store.joined_changed()
 
     def _put_endpoint(self, change: ChannelChange) -> None:
-        endpoint, mac = None, endpoints.mac_of(change.key)
+        endpoint = None
+        mac = endpoints.mac_of(change.key)
         self._pod_labels.pop((change.owner, mac), None)
         if change.value is not None:
             try:
-                found = endpoints.decode_endpoint(change.owner, change.key, change.value)
+                decoded = endpoints.decode_endpoint(change.owner, change.key, change.value)
             except WireError:
                 self.refused["bad endpoint of another cluster"] += 1
             else:
-                addresses = tuple(item for item in found.addresses if self._is_in_range(change.owner, item.ip))
-                endpoint = replace(found, addresses=addresses) if addresses else None
+                addresses = tuple(
+                    address for address in decoded.addresses if self._is_in_range(change.owner, address.ip)
+                )
+                endpoint = replace(decoded, addresses=addresses) if addresses else None
                 if (labels := decode_pod_labels(change.value)) != UNKNOWN_LABELS:
                     self._pod_labels[change.owner, mac] = labels
         self._imports.endpoints.put(change.owner, mac, endpoint)

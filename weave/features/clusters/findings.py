@@ -67,7 +67,8 @@ class ClusterHealth:
 
     def findings(self) -> Iterator[FindingReport]:
         """Yield the faults of the joined clusters, and a note that lists the working clusters."""
-        rows, peers = self.state.reports(self.reachable), self.state.joined_peers()
+        rows = self.state.reports(self.reachable)
+        peers = self.state.joined_peers()
         for row in rows:
             if row["State"] == UNREACHABLE:  # equal to the router's delayed warning, so that `weave check` shows one
                 yield read_error(codes.CLUSTER_FAULT, unreachable_text(row["Name"]), THIS_HOST)
@@ -84,9 +85,9 @@ class ClusterHealth:
         state = self.state
         cluster, range_ = next(
             (
-                (each, range_)
-                for each in (state.local, *state.joined, *state.conflicts)
-                for range_ in each.ranges
+                (cluster, range_)
+                for cluster in (state.local, *state.joined, *state.conflicts)
+                for range_ in cluster.ranges
                 if destination in range_
             ),
             (None, None),

@@ -38,7 +38,7 @@ interface of a stopped container disappears before the detach."""
 
 
 @dataclass(frozen=True, slots=True)
-class Interface:
+class OverlayInterface:
     """An interface on the overlay: the bridge, or the interface of a container."""
 
     owner: str
@@ -49,12 +49,14 @@ class Interface:
     netns: Path = OWN
 
 
-def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[Interface]:
+def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[OverlayInterface]:
     """Return the interfaces of the containers whose network namespace is known."""
     return [
-        Interface(item.container, item.interface, item.mac, item.addresses, item.netns)
-        for item in attachments
-        if item.netns is not None
+        OverlayInterface(
+            attachment.container, attachment.interface, attachment.mac, attachment.addresses, attachment.netns
+        )
+        for attachment in attachments
+        if attachment.netns is not None
     ]
 
 
@@ -77,11 +79,14 @@ def desired_routes(
 class ClusterRoutes:
     """Reconciles the routes to other clusters."""
 
-    def __init__(self, interfaces: Callable[[], Iterable[Interface]], default_subnets: Sequence[IPNetwork]) -> None:
-        self._interfaces, self._default_subnets = interfaces, default_subnets
+    def __init__(
+        self, interfaces: Callable[[], Iterable[OverlayInterface]], default_subnets: Sequence[IPNetwork]
+    ) -> None:
+        self._interfaces = interfaces
+        self._default_subnets = default_subnets
         self._ranges: frozenset[IPNetwork] = frozenset()
-        self._applied: dict[Interface, frozenset[IPNetwork]] = {}
-        self._failing_since: dict[Interface, float] = {}
+        self._applied: dict[OverlayInterface, frozenset[IPNetwork]] = {}
+        self._failing_since: dict[OverlayInterface, float] = {}
         self._lock = trio.Lock()
         self.reconciler = Reconciler(
             "cluster-routes",
@@ -99,7 +104,8 @@ class ClusterRoutes:
 
     def set_ranges(self, ranges: Iterable[IPNetwork]) -> None:
         """Set the IP ranges of the joined clusters, and update the routes if the ranges have changed."""
-        before, self._ranges = self._ranges, frozenset(ranges)
+        before = self._ranges
+        self._ranges = frozenset(ranges)
         if before != self._ranges:
             self.reconciler.trigger()
 
@@ -116,23 +122,24 @@ class ClusterRoutes:
             self._applied.clear()
 
     async def _reconcile(self) -> None:
-        interfaces, now = list(self._interfaces()), trio.current_time()
-        self._applied = {each: self._applied[each] for each in interfaces if each in self._applied}
-        errors: dict[Interface, WeaveError] = {}
+        interfaces = list(self._interfaces())
+        now = trio.current_time()
+        self._applied = {interface: self._applied[interface] for interface in interfaces if interface in self._applied}
+        errors: dict[OverlayInterface, WeaveError] = {}
         for interface in interfaces:
             try:
                 if self._applied.get(interface) != self._ranges:
                     await self._apply(interface)
             except WeaveError as exc:
                 errors[interface] = exc
-        self._failing_since = {each: self._failing_since.get(each, now) for each in errors}
+        self._failing_since = {interface: self._failing_since.get(interface, now) for interface in errors}
         for interface, since in self._failing_since.items():
             if now >= since + GRACE_S:
                 raise EnvironmentFailure(f"{short_id(interface.owner) or 'this host'}: {errors[interface]}")
         if errors:
             self.reconciler.trigger_at(now + RETRY_S)
 
-    async def _apply(self, interface: Interface) -> None:
+    async def _apply(self, interface: OverlayInterface) -> None:
         async with self._lock:
             ranges = self._ranges
             desired = desired_routes(interface.addresses, self._default_subnets, ranges)
@@ -141,7 +148,7 @@ class ClusterRoutes:
             self._applied[interface] = ranges
 
 
-def _write_routes(interface: Interface, desired: dict[IPNetwork, IPAddress]) -> None:
+def _write_routes(interface: OverlayInterface, desired: dict[IPNetwork, IPAddress]) -> None:
     """Replace the cluster routes of an interface. The calling thread must be in the interface's namespace."""
     with Netlink() as netlink:
         index = _index_of(netlink, interface)
@@ -162,19 +169,19 @@ def _write_routes(interface: Interface, desired: dict[IPNetwork, IPAddress]) -> 
                 raise NetlinkFailure(f"change a route of {interface.name}", error.code, error.reason)
 
 
-def _index_of(netlink: Netlink, interface: Interface) -> int:
+def _index_of(netlink: Netlink, interface: OverlayInterface) -> int:
     """Return the ifindex of an interface, found by its MAC because a container may have renamed the interface.
 
     The MAC also detects a namespace path whose PID now belongs to another process.
     """
-    found = [
+    links = [
         link
         for link in inspection.links(netlink)
         if link.mac == interface.mac and (interface.owner or link.name == interface.name)
     ]
-    if not found:
+    if not links:
         raise EnvironmentFailure(f"no interface of the container has the MAC {interface.mac}; attach it again")
-    return found[0].index
+    return links[0].index
 
 
 def _add_route(index: int, range_: IPNetwork, source: IPAddress) -> Message:

@@ -24,7 +24,8 @@ def with_pod_labels(
 
     The added labels total at most `MAX_HOST_BYTES`. An entry whose pod labels do not fit is left unchanged.
     """
-    result, free_bytes = dict(entries), MAX_HOST_BYTES
+    result = dict(entries)
+    free_bytes = MAX_HOST_BYTES
     for key, value in sorted(entries.items()):
         if value is None:
             continue

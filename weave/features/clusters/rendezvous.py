@@ -31,6 +31,8 @@ def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Clus
     return frozenset(sorted(accepted, key=lambda name: (-accepted[name], name))[:RENDEZVOUS_RELAYS])
 
 
-def on_demand_peers(me: PeerName, joined: frozenset[PeerName], relays: frozenset[PeerName]) -> frozenset[PeerName]:
+def on_demand_peers(
+    local_peer: PeerName, joined: frozenset[PeerName], relays: frozenset[PeerName]
+) -> frozenset[PeerName]:
     """Return the hosts of other clusters (`joined`) to which the link may become idle: neither end is a relay."""
-    return frozenset() if me in relays else joined - relays
+    return frozenset() if local_peer in relays else joined - relays

@@ -13,25 +13,25 @@ if TYPE_CHECKING:
     from weave.features.clusters.controller import Clusters
 
 
-def _named(controller: "Clusters | None") -> "Clusters":
+def _require_cluster_name(controller: "Clusters | None") -> "Clusters":
     if controller is None:
         raise FeatureOff(UNNAMED)
     return controller
 
 
 async def _list(controller: "Clusters | None", _call: ApiCall) -> ApiReply:
-    clusters = _named(controller).reports()
+    clusters = _require_cluster_name(controller).reports()
     return ApiReply(render_clusters(clusters), clusters)
 
 
 async def _invite(controller: "Clusters | None", call: ApiCall) -> ApiReply:
-    _named(controller).require_joined()
+    _require_cluster_name(controller).require_joined()
     invitation = call.control.invite()
     return ApiReply(invitation.token, asdict(invitation))
 
 
 async def _leave(controller: "Clusters | None", call: ApiCall) -> ApiReply:
-    unreachable = await _named(controller).leave(call.text("name"))
+    unreachable = await _require_cluster_name(controller).leave(call.text("name"))
     return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
 
 

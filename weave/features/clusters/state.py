@@ -39,10 +39,12 @@ class ClusterState:
 
         Call this method also when a cluster joins or leaves.
         """
-        self.peers, self.conflicts = peers, {}
-        with_hosts, joined = set(peers.values()), list[Cluster]()
+        self.peers = peers
+        self.conflicts = {}
+        with_hosts = set(peers.values())
+        joined = list[Cluster]()
         candidates = [] if self.has_left(self.local) else self.registered()
-        for cluster in sorted(candidates, key=lambda each: (each not in with_hosts, each not in self.joined)):
+        for cluster in sorted(candidates, key=lambda cluster: (cluster not in with_hosts, cluster not in self.joined)):
             conflict = self._conflict(cluster, joined)
             if conflict is None:
                 joined.append(cluster)
@@ -72,8 +74,8 @@ class ClusterState:
 
     def named(self, name: str) -> Cluster | None:
         """Return the cluster with this name, if any. If several have the name, prefer one rejected for a conflict."""
-        found = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
-        return next(found, None)
+        matching = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
+        return next(matching, None)
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
@@ -118,21 +120,21 @@ class ClusterState:
         """Return why `cluster` conflicts with the local cluster, `others` or `--network-range`; None if it does not."""
         known = (self.local, *others)
         for range_ in cluster.ranges:
-            network = next((each for each in self.network_ranges if each.version == range_.version), None)
+            network = next((network for network in self.network_ranges if network.version == range_.version), None)
             if network is None:
                 return Reason.CLUSTER_CONFLICT, (
                     f"--network-range has no IPv{range_.version} range for {range_}; use "
                     "the same --network-range in all clusters"
                 )
-            owner = next((each for each in known if any(map(range_.overlaps, each.ranges))), None)
+            owner = next((other for other in known if any(map(range_.overlaps, other.ranges))), None)
             if owner is not None or not is_within(range_, network):
                 cause = f"is outside {network}" if owner is None else f"overlaps cluster {owner.name}"
-                free = free_range(range_, network, [taken for each in known for taken in each.ranges])
-                ranges = ",".join(str(free if each == range_ else each) for each in cluster.ranges)
+                free = free_range(range_, network, [taken for other in known for taken in other.ranges])
+                ranges = ",".join(str(free if network == range_ else network) for network in cluster.ranges)
                 fix = "--network-range is full; enlarge it" if free is None else f"use --ipalloc-range {ranges}"
                 subject = range_ if len(cluster.ranges) == 1 else f"the IPv{range_.version} range"  # fits a refusal
                 return Reason.CLUSTER_CONFLICT, f"{subject} {cause}; {fix}"
-        if any(each.name == cluster.name for each in known):
+        if any(other.name == cluster.name for other in known):
             return Reason.CLUSTER_CONFLICT, f"another cluster is called {cluster.name}; choose another name"
         return None
 

@@ -8,10 +8,10 @@ import trio
 
 from weave.api import codes
 from weave.api.check import CheckReport
-from weave.api.control import ExtraAttachment
+from weave.api.control import SecondaryAttachment
 from weave.api.report import Report
 from weave.api.samples import Sample, SampleKind
-from weave.api.text.completion import refuse_extra
+from weave.api.text.completion import reject_secondary_ips
 from weave.api.trace import UNCLASSIFIED, TraceReport
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
@@ -47,7 +47,7 @@ class DiagnosisService:
         report: Callable[[], Report],
         is_gateway: Callable[[], bool],
         flows: Flows,
-        secondary_interfaces: Callable[[], Iterable[ExtraAttachment]],
+        secondary_interfaces: Callable[[], Iterable[SecondaryAttachment]],
         components: ComponentRegistry,
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
@@ -86,7 +86,7 @@ class DiagnosisService:
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
         self._report.expire()
-        refuse_extra(self._secondary_interfaces(), (source, destination))
+        reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         report = self._report()
         flow = backend_flow(report, destination, read_flow(port))
         return await self.tracer.between(report, *find_endpoints(report, source, destination), flow)
@@ -123,7 +123,7 @@ class DiagnosisService:
             return await self.checker.all_hosts()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
-        refuse_extra(self._secondary_interfaces(), (source, destination))
+        reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         return await self.checker.between(source, destination, replace(read_flow(port), repairs=repair))
 
     async def policies(self, address: str) -> Sequence[object] | None:

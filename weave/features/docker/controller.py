@@ -26,7 +26,7 @@ from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import DockerAddresses
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.protocol import build_plugin
-from weave.features.docker.engine import Engine
+from weave.features.docker.engine import DockerEngine
 from weave.features.docker.events import EventWatcher
 from weave.features.docker.extra_networks import SecondaryNetworks
 from weave.features.docker.forward_policy import ForwardPolicy
@@ -143,7 +143,7 @@ def build_service(
     api_socket: Path,
     settings: Settings,
     *,
-    me: PeerName,
+    local_peer: PeerName,
     store: Store,
     datapath: Datapath,
     address_manager: AddressManager,
@@ -157,12 +157,12 @@ def build_service(
     define_service: DefineService,
 ) -> DockerService:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
-    ranges, engine = settings.ipalloc_range, Engine(api_socket)
-    watcher, hairpin = EventWatcher(engine), HairpinRule(is_enabled=not settings.no_host_firewall)
-    daemon, names = (
-        Daemon(engine, lambda: watcher.is_connected),
-        DockerNames(engine, containers, name_registrar, networks),
-    )
+    ranges = settings.ipalloc_range
+    engine = DockerEngine(api_socket)
+    watcher = EventWatcher(engine)
+    hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
+    daemon = Daemon(engine, lambda: watcher.is_connected)
+    names = DockerNames(engine, containers, name_registrar, networks)
     addresses = DockerAddresses(
         store=store,
         address_manager=address_manager,
@@ -183,7 +183,7 @@ def build_service(
     policy = ForwardPolicy(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
     watcher.on_connected.subscribe(policy.docker_started, isolation.isolate)
     driver = DockerDriver(
-        me=me,
+        local_peer=local_peer,
         daemon=daemon,
         address_manager=address_manager,
         containers=containers,

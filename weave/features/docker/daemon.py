@@ -16,7 +16,7 @@ import trio
 from weave.addresses import IPAddress, IPNetwork, is_within, parse_address, parse_network
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.driver.aliases import NAMES
-from weave.features.docker.engine import Engine, JoiningContainer, reading
+from weave.features.docker.engine import DockerEngine, JoiningContainer, parsing
 from weave.hooks import Hook
 
 TIMEOUT_S = 1.0
@@ -39,7 +39,7 @@ ABSENCE_INTERVAL_S = 2.0
 class ListedNetwork:
     """A network as Docker lists it."""
 
-    identity: str
+    network_id: str
     name: str
     is_internal: bool
     is_from_compose: bool
@@ -78,7 +78,7 @@ class ListedNetwork:
 class ListedContainer:
     """A container as Docker lists it."""
 
-    identity: str
+    container_id: str
     name: str
     is_running: bool
     labels: Mapping[str, str]
@@ -98,7 +98,7 @@ class ListedContainer:
 
 
 @dataclass(frozen=True, slots=True)
-class Pool:
+class DefaultAddressPool:
     """An address pool from which Docker allocates a subnet to each network that has no configured subnet."""
 
     base: IPNetwork
@@ -110,16 +110,19 @@ class Pool:
         return subnet.prefixlen == self.size and is_within(subnet, self.base)
 
 
-DEFAULT_POOLS = Pool(parse_network("172.16.0.0/12"), 16), Pool(parse_network("192.168.0.0/16"), 20)
+DEFAULT_POOLS = (
+    DefaultAddressPool(parse_network("172.16.0.0/12"), 16),
+    DefaultAddressPool(parse_network("192.168.0.0/16"), 20),
+)
 """The pools of a daemon without `default-address-pools`."""
-UNIQUE_LOCAL = Pool(parse_network("fd00::/8"), 64)
+UNIQUE_LOCAL = DefaultAddressPool(parse_network("fd00::/8"), 64)
 """The pool for IPv6 subnets in newer versions of Docker."""
 
 
 class Daemon:
     """Queries one Docker daemon."""
 
-    def __init__(self, engine: Engine, is_serving: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, engine: DockerEngine, is_serving: Callable[[], bool] = lambda: True) -> None:
         self.engine = engine
         self.is_serving = is_serving
         """Returns whether Docker has finished starting, and serves its API."""
@@ -135,7 +138,9 @@ class Daemon:
         while True:
             while not await self._ping():  # noqa: ASYNC110 - there is no event for the start of Docker
                 await trio.sleep(interval_s)
-            self._is_unresponsive, self._became_unresponsive, interval_s = False, trio.Event(), UNRESPONSIVE_INTERVAL_S
+            self._is_unresponsive = False
+            self._became_unresponsive = trio.Event()
+            interval_s = UNRESPONSIVE_INTERVAL_S
             self.on_connected()
             await self._became_unresponsive.wait()
 
@@ -176,23 +181,23 @@ class Daemon:
 
     async def networks(self) -> list[ListedNetwork] | None:
         """Return the networks that use the weave driver; None if Docker is unresponsive."""
-        found = await self.request("GET", "networks", query={"filters": json.dumps({"driver": list(NAMES)})})
-        with reading("networks"):
-            return None if not isinstance(found, list) else [read_network(item) for item in found]
+        listed = await self.request("GET", "networks", query={"filters": json.dumps({"driver": list(NAMES)})})
+        with parsing("networks"):
+            return None if not isinstance(listed, list) else [read_network(entry) for entry in listed]
 
-    async def pools(self) -> Sequence[Pool]:
+    async def pools(self) -> Sequence[DefaultAddressPool]:
         """Return Docker's default address pools; empty if Docker is unresponsive."""
-        found = await self.request("GET", "info")
-        with reading("its address pools"):
-            named = found.get("DefaultAddressPools") or () if isinstance(found, dict) else ()
-            configured = [Pool(parse_network(str(item["Base"])), int(item["Size"])) for item in named]
-        return () if found is None else (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
+        info = await self.request("GET", "info")
+        with parsing("its address pools"):
+            named = info.get("DefaultAddressPools") or () if isinstance(info, dict) else ()
+            configured = [DefaultAddressPool(parse_network(str(pool["Base"])), int(pool["Size"])) for pool in named]
+        return () if info is None else (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
 
     async def containers(self) -> list[ListedContainer] | None:
         """Return all containers, including stopped containers; None if Docker is unresponsive."""
-        found = await self.request("GET", "containers", "json", query={"all": "1"})
-        with reading("containers"):
-            return None if not isinstance(found, list) else [_read_container(item) for item in found]
+        listed = await self.request("GET", "containers", "json", query={"all": "1"})
+        with parsing("containers"):
+            return None if not isinstance(listed, list) else [_read_container(entry) for entry in listed]
 
     async def joining(self, network: str, endpoint: str) -> JoiningContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
@@ -229,25 +234,25 @@ class Daemon:
         return frozenset(blocked)
 
 
-def read_network(item: Mapping[str, Any]) -> ListedNetwork:
+def read_network(description: Mapping[str, Any]) -> ListedNetwork:
     """Parse Docker's description of a network."""
-    addresses = item.get("IPAM") or {}
-    enabled = {4: item.get("EnableIPv4", True), 6: item.get("EnableIPv6", False)}
+    addresses = description.get("IPAM") or {}
+    enabled = {4: description.get("EnableIPv4", True), 6: description.get("EnableIPv6", False)}
     return ListedNetwork(
-        identity=str(item.get("Id", "")),
-        name=str(item.get("Name", "")),
-        is_internal=bool(item.get("Internal")),
-        is_from_compose="com.docker.compose.network" in (item.get("Labels") or {}),
+        network_id=str(description.get("Id", "")),
+        name=str(description.get("Name", "")),
+        is_internal=bool(description.get("Internal")),
+        is_from_compose="com.docker.compose.network" in (description.get("Labels") or {}),
         ipam_driver=str(addresses.get("Driver", "")),
-        options=item.get("Options") or {},
+        options=description.get("Options") or {},
         pools=addresses.get("Config") or (),
         versions=frozenset(version for version, on in enabled.items() if on),
-        raw=item,
+        raw=description,
     )
 
 
-def _read_container(item: Mapping[str, Any]) -> ListedContainer:
-    networks = (item.get("NetworkSettings") or {}).get("Networks") or {}
+def _read_container(description: Mapping[str, Any]) -> ListedContainer:
+    networks = (description.get("NetworkSettings") or {}).get("Networks") or {}
     attached = list(networks.values())
     static_ips = []
     for config in [endpoint.get("IPAMConfig") or {} for endpoint in attached]:
@@ -255,10 +260,10 @@ def _read_container(item: Mapping[str, Any]) -> ListedContainer:
             with suppress(LocalError):
                 static_ips += [parse_address(text)] if text else []
     return ListedContainer(
-        identity=str(item.get("Id", "")),
-        name=min((str(name).removeprefix("/") for name in item.get("Names") or ("",)), key=_is_link),
-        is_running=item.get("State") in ("running", "paused"),
-        labels=item.get("Labels") or {},
+        container_id=str(description.get("Id", "")),
+        name=min((str(name).removeprefix("/") for name in description.get("Names") or ("",)), key=_is_link),
+        is_running=description.get("State") in ("running", "paused"),
+        labels=description.get("Labels") or {},
         networks=frozenset(networks),
         endpoints=frozenset(str(endpoint.get("EndpointID")) for endpoint in attached if endpoint.get("EndpointID")),
         static_ips=tuple(static_ips),

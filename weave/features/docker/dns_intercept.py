@@ -12,7 +12,7 @@ from contextlib import ExitStack
 
 import trio
 
-from weave.features.docker.dns_ruleset import QUEUE, interception, query_in, reply_packet
+from weave.features.docker.dns_ruleset import QUEUE, intercept_transaction, query_in, reply_packet
 from weave.net.host.namespace import run_in_netns_async
 from weave.netlink.codec import frame, read_error, split_datagram
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -46,10 +46,10 @@ async def serve_queries(
                 if exc.errno not in (errno.EAGAIN, errno.ENOBUFS):  # ENOBUFS: lost queries, which clients repeat
                     raise NetlinkFailure(PURPOSE, exc.errno or 0) from exc
             else:
-                _decide(opened, datagram, answer)
+                _send_verdicts(opened, datagram, answer)
 
 
-def _decide(opened: socket.socket, datagram: bytes, answer: Answer) -> None:
+def _send_verdicts(queue_socket: socket.socket, datagram: bytes, answer: Answer) -> None:
     """Send an NFQUEUE verdict for each packet in a netlink datagram: accept it, or replace it with a DNS reply."""
     for notice in split_datagram(datagram):
         if notice.kind == NLMSG_ERROR and (code := read_error(notice)[0]) not in (0, errno.ENOENT):
@@ -60,18 +60,18 @@ def _decide(opened: socket.socket, datagram: bytes, answer: Answer) -> None:
         verdict = (
             accept_packet(QUEUE, packet) if reply is None else replace(QUEUE, packet, reply_packet(packet.data, reply))
         )
-        opened.send(frame(verdict, 0))
+        queue_socket.send(frame(verdict, 0))
 
 
 def _open(_cleanup: ExitStack) -> socket.socket:
     """Create the nftables rules, then bind the NFQUEUE. DNS queries bypass the queue until the queue is bound."""
     with Netlink(NETLINK_NETFILTER) as rules:
         try:
-            rules.transact(interception(by_iptables=False), PURPOSE)
+            rules.transact(intercept_transaction(by_iptables=False), PURPOSE)
         except NetlinkFailure as exc:
             if exc.code not in _UNSUPPORTED:
                 raise
-            rules.transact(interception(by_iptables=True), PURPOSE)
+            rules.transact(intercept_transaction(by_iptables=True), PURPOSE)
     opened = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
     try:
         opened.bind((0, 0))

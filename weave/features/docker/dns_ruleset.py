@@ -37,20 +37,31 @@ RESOLVER = IPv4Address("127.0.0.11")
 DNS_PORT = 53
 QUEUE = 6783
 """The NFQUEUE number in the container's namespace. Processes in the container may use the low numbers."""
-_NFPROTO_IPV4, _NF_INET_LOCAL_OUT = 2, 3
-_NFT_MSG_NEWTABLE, _NFT_MSG_DELTABLE = 0, 2
-_NFTA_HOOK_PRIORITY, _NFTA_CHAIN_TYPE, _NFTA_RULE_EXPRESSIONS = 2, 7, 4
-_LIST_ELEM, _EXPR_NAME, _EXPR_DATA = 1, 1, 2
+_NFPROTO_IPV4 = 2
+_NF_INET_LOCAL_OUT = 3
+_NFT_MSG_NEWTABLE = 0
+_NFT_MSG_DELTABLE = 2
+_NFTA_HOOK_PRIORITY = 2
+_NFTA_CHAIN_TYPE = 7
+_NFTA_RULE_EXPRESSIONS = 4
+_LIST_ELEM = 1
+_EXPR_NAME = 1
+_EXPR_DATA = 2
 _REGISTER = 1
-_NETWORK_HEADER, _TRANSPORT_HEADER = 1, 2
-_META_L4PROTO, _UDP = 16, 17
-_SOURCE_AT, _DESTINATION_AT = 12, 16
+_NETWORK_HEADER = 1
+_TRANSPORT_HEADER = 2
+_META_L4PROTO = 16
+_UDP = 17
+_SOURCE_AT = 12
+_DESTINATION_AT = 16
 _BYPASS = 1
 _XT_NFQUEUE = Struct("=HHH2x")
-_BE32, _SIGNED, _PORT = Struct(">I"), Struct(">i"), Struct(">H")
+_BE32 = Struct(">I")
+_SIGNED = Struct(">i")
+_PORT = Struct(">H")
 
 
-def interception(*, by_iptables: bool) -> Sequence[Message]:
+def intercept_transaction(*, by_iptables: bool) -> Sequence[Message]:
     """Return the nftables transaction that sends DNS queries to the NFQUEUE, replacing an earlier router's rules.
 
     Some kernels have only the NFQUEUE target of iptables. With `by_iptables`, the rules use that target.
@@ -88,14 +99,14 @@ def _kind(message: int) -> int:
     return NFNL_SUBSYS_NFTABLES << 8 | message
 
 
-def _matches(address_at: int, port_at: int) -> list[bytes]:
+def _matches(address_offset: int, port_offset: int) -> list[bytes]:
     """Return nftables expressions that match UDP packets from or to 127.0.0.11:53, depending on the header offsets."""
     return [
         _expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
         _equals(bytes([_UDP])),
-        _load(_NETWORK_HEADER, address_at, 4),
+        _load(_NETWORK_HEADER, address_offset, 4),
         _equals(RESOLVER.packed),
-        _load(_TRANSPORT_HEADER, port_at, 2),
+        _load(_TRANSPORT_HEADER, port_offset, 2),
         _equals(_PORT.pack(DNS_PORT)),
     ]
 
@@ -133,7 +144,9 @@ def _expression(name: str, *data: bytes) -> bytes:
 
 _IPV4 = Struct(">BBHHHBBH4s4s")
 _UDP_HEADER = Struct(">HHHH")
-_DONT_FRAGMENT, _TTL, _CHECKSUM_AT = 0x4000, 64, 10
+_DONT_FRAGMENT = 0x4000
+_TTL = 64
+_CHECKSUM_AT = 10
 
 
 def query_in(packet: bytes) -> bytes:

@@ -47,7 +47,7 @@ class JoiningContainer:
     """The network is internal, so its containers cannot reach external addresses."""
 
 
-class Engine:
+class DockerEngine:
     """Sends requests to one Docker daemon, each on a new connection."""
 
     def __init__(self, socket_path: Path) -> None:
@@ -58,19 +58,21 @@ class Engine:
 
     async def find_endpoint(self, network: str, endpoint: str) -> JoiningContainer:
         """Return the container that Docker is connecting to a network."""
-        found = await self.inspect("networks", network)
-        with reading(f"network {network[:12]}"):
-            matches = [item for item in (found.get("Containers") or {}).values() if item.get("EndpointID") == endpoint]
+        description = await self.inspect("networks", network)
+        with parsing(f"network {network[:12]}"):
+            matches = [
+                entry for entry in (description.get("Containers") or {}).values() if entry.get("EndpointID") == endpoint
+            ]
             if not matches:
                 raise EnvironmentFailure(
-                    f"the Docker network {found.get('Name') or network[:12]} has no endpoint {endpoint[:12]}"
+                    f"the Docker network {description.get('Name') or network[:12]} has no endpoint {endpoint[:12]}"
                 )
             name = str(matches[0].get("Name"))
         filters = json.dumps({"name": [f"^/{re.escape(name)}$"]})
         listed = await self.call("GET", "containers", "json", query={"all": "1", "filters": filters})
         if not isinstance(listed, list) or len(listed) != 1:
             raise EnvironmentFailure(f"Docker has no container named {name}")
-        with reading(f"container {name}"):
+        with parsing(f"container {name}"):
             return JoiningContainer(
                 container=str(listed[0]["Id"]),
                 name=name,
@@ -78,19 +80,19 @@ class Engine:
                 mac=str(matches[0].get("MacAddress") or "") or None,
                 addresses=tuple(str(matches[0][key]) for key in ("IPv4Address", "IPv6Address") if matches[0].get(key)),
                 is_running=listed[0].get("State") == "running",
-                is_internal=bool(found.get("Internal")),
+                is_internal=bool(description.get("Internal")),
             )
 
     async def inspect(self, *segments: str, deadline_s: float = DEADLINE_S) -> Mapping[str, Any]:
         """Return Docker's description of one network or container."""
         if not all(segments):  # without a name, Docker would return the list of all objects
             raise LocalError(f"the request from Docker has no {segments[0].removesuffix('s')} id")
-        found = await self.call("GET", *segments, deadline_s=deadline_s)
-        if not isinstance(found, dict):
+        description = await self.call("GET", *segments, deadline_s=deadline_s)
+        if not isinstance(description, dict):
             raise EnvironmentFailure(
                 f"Docker's description of {segments[0].removesuffix('s')} {segments[1][:12]} is not a JSON object"
             )
-        return found
+        return description
 
     async def call(
         self,
@@ -118,7 +120,7 @@ class Engine:
             raise NoSuchObject(f"Docker reported: {_reason(response)}")
         if response.status >= 400:
             raise EnvironmentFailure(f"Docker rejected the request: {_reason(response)}")
-        with reading("/".join(segments)):
+        with parsing("/".join(segments)):
             return json.loads(response.body) if response.body else None
 
     async def version(self, deadline_s: float = DEADLINE_S) -> str:
@@ -149,7 +151,7 @@ class Engine:
 
 
 @contextmanager
-def reading(subject: str) -> Iterator[None]:
+def parsing(subject: str) -> Iterator[None]:
     """Convert a parse error in the `with` block to an `EnvironmentFailure` about Docker's response on `subject`."""
     try:
         yield
@@ -160,11 +162,11 @@ def reading(subject: str) -> Iterator[None]:
         ) from exc
 
 
-async def containers_with_label(engine: Engine, label: str) -> list[str]:
+async def containers_with_label(engine: DockerEngine, label: str) -> list[str]:
     """Return the ids of the running containers that have a label."""
     listed = await engine.call("GET", "containers", "json", query={"filters": json.dumps({"label": [label]})})
-    with reading("the list of containers"):
-        return [str(item["Id"]) for item in listed]  # type: ignore[attr-defined]
+    with parsing("the list of containers"):
+        return [str(entry["Id"]) for entry in listed]  # type: ignore[attr-defined]
 
 
 def display_name(description: Mapping[str, Any], container: str) -> str:

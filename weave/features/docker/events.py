@@ -20,7 +20,7 @@ import trio
 from weave.api.http1 import request_path
 from weave.clock import sleep_about
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.docker.engine import DEADLINE_S, Engine, reading
+from weave.features.docker.engine import DEADLINE_S, DockerEngine, parsing
 from weave.hooks import AsyncHook
 from weave.logs import fields
 
@@ -49,7 +49,7 @@ class ContainerEvent:
 class EventWatcher:
     """Watches Docker's events and calls the subscribers for each event, sequentially."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: DockerEngine) -> None:
         self.on_connected = AsyncHook[[]]()
         """Called whenever the watch connects: at startup, and after each restart of the daemon."""
         self.on_event = AsyncHook[[ContainerEvent]]()
@@ -133,6 +133,6 @@ async def _receive(stream: trio.SocketStream, http: h11.Connection, expected: ty
 
 def read_event(line: bytes) -> ContainerEvent:
     """Parse one event; raise `EnvironmentFailure` if it is invalid."""
-    with reading("an event"):
-        found = json.loads(line)
-        return ContainerEvent(str(found["Action"]), str(found["Actor"]["ID"]))
+    with parsing("an event"):
+        event = json.loads(line)
+        return ContainerEvent(str(event["Action"]), str(event["Actor"]["ID"]))

@@ -16,16 +16,16 @@ from store import Store
 from store.changes import Delete, Put
 from weave.cni.chain import read_chain
 from weave.cni.errors import CniError
-from weave.cni.extra import ExtraInterface, read_extra, read_gateways
+from weave.cni.extra import SecondaryInterface, read_gateways, read_secondary_interface
 from weave.cni.network_files import find_configuration
 from weave.cni.reading import decode
 from weave.cni.selections import interface_names, read_selections
 from weave.errors import LocalError
-from weave.features.docker.engine import Engine, NoSuchObject, containers_with_label, display_name, reading
+from weave.features.docker.engine import DockerEngine, NoSuchObject, containers_with_label, display_name, parsing
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.reattach import DOCKER_ID, Key
 from weave.features.networks.controller import SecondaryInterfaces
-from weave.features.networks.records import ExtraRecord, Place
+from weave.features.networks.records import AttachTarget, SecondaryRecord
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -39,14 +39,14 @@ class SecondaryNetworks:
     """Creates the secondary interfaces of Docker containers whenever they start."""
 
     def __init__(
-        self, store: Store, engine: Engine, secondary_interfaces: SecondaryInterfaces, directory: Path = DIRECTORY
+        self, store: Store, engine: DockerEngine, secondary_interfaces: SecondaryInterfaces, directory: Path = DIRECTORY
     ) -> None:
         """`directory` contains the CNI configurations of the networks."""
         self._store = store
         self._engine = engine
         self._secondary_interfaces = secondary_interfaces
         self._directory = directory
-        self._stored: dict[Key, ExtraInterface] = {}
+        self._stored: dict[Key, SecondaryInterface] = {}
         """The interfaces that `weave attach --plugin` created."""
 
     async def recover(self) -> None:
@@ -54,14 +54,14 @@ class SecondaryNetworks:
         for key, value in sorted((await self._store.read(TABLE)).items()):
             with suppress(CniError):  # written by another version; the user has to attach it again
                 container, _, interface = key.decode().partition("\0")
-                self._stored[container, interface] = read_extra(decode(value))
+                self._stored[container, interface] = read_secondary_interface(decode(value))
 
-    async def attached(self, record: ExtraRecord) -> None:
+    async def attached(self, record: SecondaryRecord) -> None:
         """Store an interface that `weave attach --plugin` created, if it belongs to a Docker container."""
-        if DOCKER_ID.fullmatch(record.place.container):
-            value = json.dumps(record.extra.value).encode()
+        if DOCKER_ID.fullmatch(record.target.container):
+            value = json.dumps(record.request.value).encode()
             await self._store.commit([Put(TABLE, "\0".join(record.key).encode(), value)])
-            self._stored[record.key] = record.extra
+            self._stored[record.key] = record.request
 
     async def detached(self, container: str) -> None:
         """Remove from the state file the secondary interfaces that a container no longer has."""
@@ -87,15 +87,16 @@ class SecondaryNetworks:
     async def _connect(self, container: str) -> None:
         stored = [extra for key, extra in self._stored.items() if key[0] == container]
         try:
-            found = await self._engine.inspect("containers", container, "json")
+            description = await self._engine.inspect("containers", container, "json")
         except NoSuchObject:  # it was removed while events were not being watched
             await self._secondary_interfaces.remove(container, owner="")
             return await self.detached(container)
-        with reading(f"container {container[:12]}"):
-            label, process = (found["Config"].get("Labels") or {}).get(LABEL, ""), int(found["State"]["Pid"])
+        with parsing(f"container {container[:12]}"):
+            label = (description["Config"].get("Labels") or {}).get(LABEL, "")
+            process = int(description["State"]["Pid"])
         if not process or not (label or stored):
             return None
-        place = Place(container, f"/proc/{process}/ns/net")
+        place = AttachTarget(container, f"/proc/{process}/ns/net")
         try:
             desired = [*stored, *self._interfaces(str(label))]
             present = {record.key for record in self._secondary_interfaces.records() if not record.is_dead}
@@ -105,11 +106,11 @@ class SecondaryNetworks:
         except LocalError as exc:
             log.warning(
                 "cannot connect a container to its secondary networks",
-                extra=fields(container=display_name(found, container), label=LABEL, reason=exc),
+                extra=fields(container=display_name(description, container), label=LABEL, reason=exc),
             )
         return None
 
-    def _interfaces(self, label: str) -> list[ExtraInterface]:
+    def _interfaces(self, label: str) -> list[SecondaryInterface]:
         selections = read_selections(label, "")
         desired = []
         for selection, interface in zip(selections, interface_names(selections), strict=True):
@@ -119,7 +120,7 @@ class SecondaryNetworks:
                     f"the network {selection.definition} is not defined by any CNI configuration in {self._directory}"
                 )
             desired.append(
-                ExtraInterface(
+                SecondaryInterface(
                     interface,
                     selection.name,
                     read_chain(configuration),

@@ -18,7 +18,7 @@ from weave.api.text.hosts import EXPOSE
 from weave.api.trace import StepReport
 from weave.controllers.component import Component
 from weave.controllers.containers.lifecycle import Containers
-from weave.features.docker.isolation_ruleset import DOCKER_BRIDGES, Host, Ports, is_isolated, isolation_tables
+from weave.features.docker.isolation_ruleset import DOCKER_BRIDGES, IsolationHost, Ports, is_isolated, isolation_tables
 from weave.features.docker.networks import Networks
 from weave.net.host import inspection
 from weave.net.naming import host_interface
@@ -47,7 +47,8 @@ class NetworkIsolation:
         """`mac` is the MAC of the bridge. `exposed` returns the subnets of this host's `weave expose` addresses."""
         self._networks = networks
         self._containers = containers
-        self._bridge, self._mac = bridge, mac
+        self._bridge = bridge
+        self._mac = mac
         self._exposed = exposed
         self._table = ManagedTable(
             "docker-isolation",
@@ -86,7 +87,8 @@ class NetworkIsolation:
             return
         sources = [ip_interface(text).ip for text in client["Addresses"]]
         if is_isolated(self._networks.isolated_subnets(), sources, destination):
-            near, far = self._networks.network_of(sources[0]), self._networks.network_of(destination)
+            near = self._networks.network_of(sources[0])
+            far = self._networks.network_of(destination)
             yield codes.NETWORKS_ISOLATED.step(
                 destination=destination,
                 network=far,
@@ -96,23 +98,26 @@ class NetworkIsolation:
     def _desired(self) -> list[Table]:
         now = trio.current_time()
         if now >= self._resync_at or self._uplinks is None:
-            self._uplinks, self._resync_at = _uplink_bridges() if _has_docker() else None, ceil(now + RESYNC_S)
+            self._uplinks = _uplink_bridges() if _has_docker() else None
+            self._resync_at = ceil(now + RESYNC_S)
         self._table.reconciler.trigger_at(self._resync_at)
         self._subnets = self._networks.isolated_subnets()
         return isolation_tables(
-            self._subnets, self._ports(), Host(self._bridge, self._mac, frozenset(self._exposed()), self._uplinks)
+            self._subnets,
+            self._ports(),
+            IsolationHost(self._bridge, self._mac, frozenset(self._exposed()), self._uplinks),
         )
 
     def _ports(self) -> Ports:
         """Return the bridge ports of the local containers in each isolated subnet."""
-        found: dict[IPNetwork, list[str]] = {}
+        by_subnet: dict[IPNetwork, list[str]] = {}
         for attachment in self._containers.attachments() if self._subnets else ():
             for address in attachment.addresses:
                 if address.network in self._subnets:
-                    found.setdefault(address.network, []).append(
+                    by_subnet.setdefault(address.network, []).append(
                         host_interface(attachment.container, attachment.interface)
                     )
-        return found
+        return by_subnet
 
 
 def _has_docker() -> bool:

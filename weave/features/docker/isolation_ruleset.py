@@ -30,7 +30,7 @@ Ports = Mapping[IPNetwork, Collection[str]]
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class IsolationHost:
     """The settings of a host that determine which routed packets may reach weave's bridge."""
 
     bridge: str
@@ -43,11 +43,11 @@ class Host:
 
 def outermost(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
     """Return the sorted subnets that are not nested in another subnet. Nested subnets are isolated together."""
-    found: list[IPNetwork] = []
+    outer: list[IPNetwork] = []
     for subnet in sorted(set(subnets), key=lambda net: (net.version, net.network_address, net.prefixlen)):
-        if not found or found[-1].version != subnet.version or subnet.network_address not in found[-1]:
-            found.append(subnet)
-    return found
+        if not outer or outer[-1].version != subnet.version or subnet.network_address not in outer[-1]:
+            outer.append(subnet)
+    return outer
 
 
 def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress) -> bool:
@@ -57,7 +57,7 @@ def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], de
     )
 
 
-def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: Host) -> list[Table]:
+def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: IsolationHost) -> list[Table]:
     """Return the nftables tables that isolate these subnets and Docker's bridges; empty if nothing needs isolation."""
     isolated = outermost(subnets)
     routed = Table(ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed(isolated, host))])
@@ -97,7 +97,8 @@ def _bridged(ports_of: Ports) -> Iterator[str]:
 
 
 def _from_subnet(subnet: IPNetwork, ports: Collection[str]) -> Iterator[str]:
-    family, multicast = IP[subnet.version], _MULTICAST[subnet.version]
+    family = IP[subnet.version]
+    multicast = _MULTICAST[subnet.version]
     yield f"{family} daddr {subnet} accept"
     yield f'{family} daddr {multicast} oifname != "{HOST_PREFIX}*" accept comment "multicast to other hosts"'
     if ports:
@@ -115,7 +116,7 @@ def _link_local(isolated: Collection[IPNetwork], ports_of: Ports, local: Collect
         yield f'ip6 saddr fe80::/10 {direction} {_set(local)} drop comment "between networks, by link-local addresses"'
 
 
-def _routed(isolated: Collection[IPNetwork], host: Host) -> Iterator[str]:
+def _routed(isolated: Collection[IPNetwork], host: IsolationHost) -> Iterator[str]:
     """Yield the isolation rules for routed packets. With br_netfilter, bridged packets traverse these rules too."""
     yield f'oifname != "{host.bridge}" accept'
     yield rule(f'iifname "{host.bridge}" ether daddr != {host.mac} accept', "bridged, not routed")

@@ -16,7 +16,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.docker.daemon import Daemon
 from weave.features.docker.driver.aliases import NAMES
 from weave.features.docker.driver.ipam import DEFERRED
-from weave.features.docker.engine import START_DEADLINE_S, Engine, NoSuchObject, reading
+from weave.features.docker.engine import START_DEADLINE_S, DockerEngine, NoSuchObject, parsing
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -40,11 +40,11 @@ async def start_failed(daemon: Daemon, expect: Callable[[str], None] = lambda _:
         raise EnvironmentFailure("cannot list the weave networks: Docker does not respond")
     networks = {network.name for network in listed}
     query = {"all": "1", "filters": json.dumps({"status": ["exited"]})}
-    found = await daemon.engine.call("GET", "containers", "json", query=query) if networks else None
-    with reading("containers"):
+    response = await daemon.engine.call("GET", "containers", "json", query=query) if networks else None
+    with parsing("containers"):
         exited = {
-            str(item["Id"]): set((item.get("NetworkSettings") or {}).get("Networks") or ())
-            for item in found or ()  # type: ignore[attr-defined]
+            str(entry["Id"]): set((entry.get("NetworkSettings") or {}).get("Networks") or ())
+            for entry in response or ()  # type: ignore[attr-defined]
         }
     started = [
         container
@@ -55,16 +55,16 @@ async def start_failed(daemon: Daemon, expect: Callable[[str], None] = lambda _:
         await _start(daemon.engine, container, DEPENDENCY_FAILED, expect)
 
 
-async def _start(engine: Engine, container: str, error: re.Pattern[str], expect: Callable[[str], None]) -> bool:
+async def _start(engine: DockerEngine, container: str, error: re.Pattern[str], expect: Callable[[str], None]) -> bool:
     """Start a container if it has a restart policy and its last error matches `error`. Return whether it started."""
     try:
-        found = await engine.inspect("containers", container, "json")
+        description = await engine.inspect("containers", container, "json")
     except NoSuchObject:
         return False
-    with reading(f"container {container[:12]}"):
-        policy = (found["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
-        has_failed = error.search(str(found["State"].get("Error") or "")) is not None
-        name = str(found["Name"]).strip("/")
+    with parsing(f"container {container[:12]}"):
+        policy = (description["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no"
+        has_failed = error.search(str(description["State"].get("Error") or "")) is not None
+        name = str(description["Name"]).strip("/")
     if policy == "no" or not has_failed:
         return False
     expect(name)

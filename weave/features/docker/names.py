@@ -25,7 +25,7 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.dns.container_view import ContainerView
 from weave.errors import LocalError, WeaveError
 from weave.features.docker.dns_intercept import serve_queries
-from weave.features.docker.engine import START_DEADLINE_S, Engine, reading
+from weave.features.docker.engine import START_DEADLINE_S, DockerEngine, parsing
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.networks import Networks
 from weave.logs import fields
@@ -42,7 +42,7 @@ INTERVAL_GROWTH = 0.01
 
 
 @dataclass(slots=True)
-class _Served:
+class _ServedNamespace:
     """A network namespace whose DNS queries the router answers."""
 
     scope: trio.CancelScope
@@ -55,11 +55,11 @@ class _Served:
 class DockerNames:
     """Keeps the registered names of Docker's containers up to date, and answers their DNS queries."""
 
-    engine: Engine
+    engine: DockerEngine
     containers: Containers
     name_registrar: NameRegistrar
     networks: Networks
-    _served: dict[tuple[int, int], _Served] = field(default_factory=dict)
+    _served: dict[tuple[int, int], _ServedNamespace] = field(default_factory=dict)
     _awaited: dict[str, trio.CancelScope] = field(default_factory=dict)
     """Endpoints whose namespace does not exist yet."""
 
@@ -107,7 +107,7 @@ class DockerNames:
             present.endpoints[network] = addresses
             self._find_networks()
             return
-        served = self._served[key] = _Served(scope, {network: addresses})
+        served = self._served[key] = _ServedNamespace(scope, {network: addresses})
         self._find_networks()
         view = ContainerView(self.name_registrar.record_store)
         try:
@@ -115,7 +115,7 @@ class DockerNames:
         finally:
             del self._served[key]
 
-    def left(self, network: str) -> None:
+    def handle_leave(self, network: str) -> None:
         """Handle Docker's `Leave`. Stop answering a container's DNS queries when it leaves its last network."""
         if network in self._awaited:
             self._awaited[network].cancel()
@@ -134,9 +134,9 @@ class DockerNames:
 
     async def started(self, container: str, endpoint: str) -> tuple[int, tuple[str, ...]]:
         """Return the process id of a container and its names in a network, as soon as Docker has started it."""
-        found = await self.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)
-        with reading(f"container {container[:12]}"):
-            return int(found["State"]["Pid"]), self.registrable(names_in(found, endpoint))
+        description = await self.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)
+        with parsing(f"container {container[:12]}"):
+            return int(description["State"]["Pid"]), self.registrable(names_in(description, endpoint))
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Update the names of a container that was renamed."""
@@ -153,10 +153,10 @@ class DockerNames:
         rows = [row for row in self._attached() if row.container == container]
         if not rows or not self.name_registrar.enabled:
             return
-        found = await self.engine.inspect("containers", container, "json")
+        description = await self.engine.inspect("containers", container, "json")
         for row in rows:
-            with reading(f"container {container[:12]}"):
-                names = names_in(found, str(row.network).removeprefix(NETWORK))
+            with parsing(f"container {container[:12]}"):
+                names = names_in(description, str(row.network).removeprefix(NETWORK))
             desired = self.registrable(names)
             if row.netns is None or not names or set(desired) == set(row.fqdns):
                 continue
@@ -173,7 +173,7 @@ class DockerNames:
         if not self.name_registrar.enabled:
             return ()
         domain = self.name_registrar.record_store.domain
-        found: dict[str, None] = {}
+        fqdns: dict[str, None] = {}
         for name in names:
             fqdn = f"{name.rstrip('.').lower().removesuffix('.' + domain.rstrip('.'))}.{domain}"
             try:
@@ -181,8 +181,8 @@ class DockerNames:
             except LocalError as exc:
                 log.info("cannot register a container's name in weave DNS", extra=fields(name=name, reason=exc))
                 continue
-            found[fqdn] = None
-        return tuple(sorted(found))
+            fqdns[fqdn] = None
+        return tuple(sorted(fqdns))
 
     def _attached(self) -> list[ContainerAttachment]:
         """Return the container attachments that were created through the Docker driver."""
@@ -194,9 +194,9 @@ def names_in(container: Any, endpoint: str) -> list[str]:
     networks = container["NetworkSettings"].get("Networks") or {}
     others = [
         str(name)
-        for item in networks.values()
-        if item.get("EndpointID") == endpoint
-        for name in (*(item.get("Aliases") or ()), *(item.get("DNSNames") or ()))
+        for network in networks.values()
+        if network.get("EndpointID") == endpoint
+        for name in (*(network.get("Aliases") or ()), *(network.get("DNSNames") or ()))
     ]
     identity_ = str(container["Id"])
     return [

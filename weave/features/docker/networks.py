@@ -70,14 +70,14 @@ class DockerNetwork:
 class Networks:
     """Gossips this host's Docker networks in the channel `networks`, and stores the networks of all hosts."""
 
-    def __init__(self, store: Store, mesh: MeshService, me: PeerName) -> None:
+    def __init__(self, store: Store, mesh: MeshService, local_peer: PeerName) -> None:
         self.on_changed = Hook[[]]()
         """Called after every change of names, subnets or static IPs."""
         self._store = store
-        self._me = me
+        self._local_peer = local_peer
         self._mesh = mesh
         self._known = PeerTable[str, DockerNetwork]()
-        self._gossip = GossipTable(mesh, me, CODEC, self._known, lambda _keys: self._notify())
+        self._gossip = GossipTable(mesh, local_peer, CODEC, self._known, lambda _keys: self._notify())
         self._reported: frozenset[str] = frozenset()
         """The conflicts that have already been logged."""
 
@@ -113,7 +113,7 @@ class Networks:
 
     @property
     def _published(self) -> Mapping[str, DockerNetwork]:
-        return self._known.published_by(self._me)
+        return self._known.published_by(self._local_peer)
 
     async def replace_podman(self, subnets: Mapping[str, tuple[IPNetwork, ...]]) -> None:
         """Replace the Podman networks of this host; `subnets` has the dedicated subnets by network name."""
@@ -125,25 +125,27 @@ class Networks:
 
     def local_names(self) -> list[str]:
         """Return the names of this host's networks, as Docker shows them."""
-        return sorted(self._docker_name(network.name, self._me) for network in self.local.values() if network.name)
+        return sorted(
+            self._docker_name(network.name, self._local_peer) for network in self.local.values() if network.name
+        )
 
     def host_scoped(self, name: str) -> str:
         """Return `NAME@PEER`, the name under which a Docker network with `scope=host` is gossiped."""
-        return f"{name}{HOST_SEPARATOR}{self._me}"
+        return f"{name}{HOST_SEPARATOR}{self._local_peer}"
 
-    async def put(self, identity: str, network: DockerNetwork) -> None:
+    async def put(self, network_id: str, network: DockerNetwork) -> None:
         """Store and publish a network of this host, if it is new or has changed."""
-        if self._published.get(identity) == self._gossip.validate(identity, network):
+        if self._published.get(network_id) == self._gossip.validate(network_id, network):
             return
-        await self._store.commit([Put(TABLE, identity.encode(), encode_network(network))])
-        self._gossip.publish(identity, network)
+        await self._store.commit([Put(TABLE, network_id.encode(), encode_network(network))])
+        self._gossip.publish(network_id, network)
 
-    async def remove(self, identity: str) -> None:
+    async def remove(self, network_id: str) -> None:
         """Remove a network of this host, if it exists."""
-        if identity not in self._published:
+        if network_id not in self._published:
             return
-        await self._store.commit([Delete(TABLE, identity.encode())])
-        self._gossip.publish(identity, None)
+        await self._store.commit([Delete(TABLE, network_id.encode())])
+        self._gossip.publish(network_id, None)
 
     def conflicts(self) -> frozenset[str]:
         """Return the warnings about local networks that differ from the network of the same name on other hosts."""
@@ -159,7 +161,7 @@ class Networks:
     def _service_conflicts(self) -> frozenset[str]:
         """Return a warning for each Compose service that another host runs with a different configuration."""
         local = {network.name: network.services for network in self.local.values() if network.services}
-        found = set()
+        warnings = set()
         for peer, remote in self._entries() if local else ():
             digests = local.get(remote.name, ())
             names = {name for name, _ in digests}
@@ -167,29 +169,29 @@ class Networks:
                 {name for name, digest in remote.services if name in names and (name, digest) not in digests}
             )
             if different:
-                found.add(
+                warnings.add(
                     f"the Docker network {remote.name} is shared with {self._host_name(peer)}, which runs "
                     f"{', '.join(different)} with a different configuration, so containers may connect to the "
                     "wrong service; if the projects are independent, rename one project (`docker compose -p`) "
                     "or give its networks `driver_opts: {scope: host}`"
                 )
-        return frozenset(found)
+        return frozenset(warnings)
 
     def subnet_conflicts(self) -> frozenset[str]:
         """Return a warning for each local network that has a different subnet on other hosts."""
-        found = set()
+        warnings = set()
         for network in self.local.values():
             others = self.subnets(network.name) if network.name else ()
             for version in {subnet.version for subnet in others}:
                 remote = next(subnet for subnet in others if subnet.version == version)
                 local = [subnet for subnet in network.subnets if subnet.version == version]
                 if remote not in local and (local or not network.subnets):
-                    found.add(
+                    warnings.add(
                         f"containers in the Docker network {network.name} cannot reach other hosts: its subnet is "
                         f"{local[0] if local else 'the common subnet'} on this host, but {remote} on other hosts; "
                         "remove and recreate the network on this host"
                     )
-        return frozenset(found)
+        return frozenset(warnings)
 
     # --- networks of all hosts -----------------------------------------------------------------------------------
 
@@ -199,14 +201,14 @@ class Networks:
 
     def network_of(self, address: IPAddress) -> str:
         """Return the name of the Docker network that contains an address; empty if no dedicated subnet contains it."""
-        found = [
+        matches = [
             (subnet.prefixlen, network.name)
             for network in self._all()
             for subnet in network.subnets
             if address.version == subnet.version and address in subnet
         ]
-        longest = max((length for length, _ in found), default=0)
-        return min((name for length, name in found if length == longest and name), default="")
+        longest = max((length for length, _ in matches), default=0)
+        return min((name for length, name in matches if length == longest and name), default="")
 
     def subnets(self, name: str) -> tuple[IPNetwork, ...]:
         """Return a network's subnets on all hosts, by address family. The subnet that most hosts use comes first."""
@@ -251,10 +253,10 @@ class Networks:
         return [network for _, network in self._entries()]
 
     def _notify(self) -> None:
-        found = self.conflicts()
-        for text in sorted(found - self._reported):
+        conflicts = self.conflicts()
+        for text in sorted(conflicts - self._reported):
             log.warning(text)
-        self._reported = found
+        self._reported = conflicts
         self.on_changed()
 
 
@@ -275,12 +277,12 @@ def decode_network(value: bytes) -> DockerNetwork:
         return DockerNetwork(
             expect_str(body.get("n"), "the name of a network"),
             tuple(
-                parse_network(expect_str(item, "a subnet"))
-                for item in expect_list(body.get("s"), "subnets", most=MAX_SUBNETS)
+                parse_network(expect_str(subnet, "a subnet"))
+                for subnet in expect_list(body.get("s"), "subnets", most=MAX_SUBNETS)
             ),
             tuple(
-                parse_address(expect_str(item, "an address"))
-                for item in expect_list(body.get("f", []), "static IPs", most=MAX_STATIC)
+                parse_address(expect_str(address, "an address"))
+                for address in expect_list(body.get("f", []), "static IPs", most=MAX_STATIC)
             ),
             tuple(map(_decode_service, expect_list(body.get("c", []), "Compose services", most=MAX_SERVICES))),
         )
@@ -288,10 +290,10 @@ def decode_network(value: bytes) -> DockerNetwork:
         raise WireError(str(exc)) from exc
 
 
-def _decode_service(item: object) -> tuple[str, str]:
+def _decode_service(value: object) -> tuple[str, str]:
     texts = [
         expect_str(text, "a Compose service", most=MAX_SERVICE_CHARACTERS)
-        for text in expect_list(item, "a Compose service", most=2)
+        for text in expect_list(value, "a Compose service", most=2)
     ]
     if len(texts) != 2:
         raise WireError("invalid Compose service entry: expected the service's name and a hash of its configuration")
@@ -302,4 +304,4 @@ CODEC = Codec(CHANNEL, str.encode, bytes.decode, encode_network, lambda _key, va
 
 
 def _strings(items: Collection[IPNetwork] | Collection[IPAddress]) -> list[str]:
-    return [str(item) for item in items]
+    return [str(value) for value in items]

@@ -23,7 +23,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.records import attachment_key
 from weave.errors import LocalError, WeaveError
-from weave.features.docker.engine import Engine, NoSuchObject, display_name, reading
+from weave.features.docker.engine import DockerEngine, NoSuchObject, display_name, parsing
 from weave.features.docker.events import ContainerEvent
 from weave.logs import fields
 from weave.net import Datapath
@@ -46,7 +46,7 @@ Key = tuple[str, str]
 class Reattacher:
     """Stores attach requests, and replays them whenever their containers start."""
 
-    def __init__(self, store: Store, engine: Engine, containers: Containers, datapath: Datapath) -> None:
+    def __init__(self, store: Store, engine: DockerEngine, containers: Containers, datapath: Datapath) -> None:
         self._store = store
         self._engine = engine
         self._containers = containers
@@ -60,10 +60,12 @@ class Reattacher:
                 spec = decode_spec(value)
                 self._stored[spec.container, spec.interface] = spec
 
-    async def attached(self, spec: AttachSpec, done: ContainerAttachment) -> None:
+    async def attached(self, spec: AttachSpec, attachment: ContainerAttachment) -> None:
         """Store an attach request, with the IP addresses and DNS names that were assigned to the container."""
-        if DOCKER_ID.fullmatch(spec.container) and done.network is None:
-            present = next(row for row in self._containers.attachments() if attachment_key(row) == attachment_key(done))
+        if DOCKER_ID.fullmatch(spec.container) and attachment.network is None:
+            present = next(
+                row for row in self._containers.attachments() if attachment_key(row) == attachment_key(attachment)
+            )
             await self._save(
                 replace(
                     spec,
@@ -77,7 +79,7 @@ class Reattacher:
     async def detached(self, container: str) -> None:
         """Update a container's stored attach requests after some of its interfaces or addresses were removed."""
         present = {attachment_key(row): row for row in self._containers.attachments()}
-        for key, spec in self._of(container):
+        for key, spec in self._specs_of(container):
             if key not in present:
                 await self._delete(key)
             elif len(present[key].addresses) != len(spec.requests):
@@ -88,7 +90,7 @@ class Reattacher:
         if event.kind == "start":
             await self._attach(event.container)
         elif event.kind == "destroy":
-            for key, _ in self._of(event.container):
+            for key, _ in self._specs_of(event.container):
                 await self._delete(key)
 
     async def attach_all(self) -> None:
@@ -100,18 +102,18 @@ class Reattacher:
             await self._attach(container)
 
     async def _attach(self, container: str) -> None:
-        for key, spec in self._of(container):
+        for key, spec in self._specs_of(container):
             try:
-                found = await self._engine.inspect("containers", container, "json")
+                description = await self._engine.inspect("containers", container, "json")
             except NoSuchObject:
                 await self._delete(key)
                 continue
-            with reading(f"container {container[:12]}"):
-                process = int(found["State"]["Pid"])
+            with parsing(f"container {container[:12]}"):
+                process = int(description["State"]["Pid"])
             if process:
                 await self._attach_one(
                     replace(spec, netns=Path(f"/proc/{process}/ns/net"), must_be_new=True),
-                    display_name(found, container),
+                    display_name(description, container),
                 )
 
     async def _attach_one(self, spec: AttachSpec, name: str) -> None:
@@ -124,7 +126,7 @@ class Reattacher:
                 except Conflict:
                     await trio.sleep(RETRY_S)
                     if trio.current_time() > started_at + ADDRESS_TIMEOUT_S:
-                        spec = replace(spec, requests=tuple(map(_any_like, spec.requests)))
+                        spec = replace(spec, requests=tuple(map(_any_in_same_subnet, spec.requests)))
                     continue
                 log.info(
                     "reattached a restarted container",
@@ -135,7 +137,7 @@ class Reattacher:
                 await self.attached(spec, done)
                 return
 
-    def _of(self, container: str) -> list[tuple[Key, AttachSpec]]:
+    def _specs_of(self, container: str) -> list[tuple[Key, AttachSpec]]:
         return [(key, self._stored[key]) for key in sorted(self._stored) if key[0] == container]
 
     async def _save(self, spec: AttachSpec) -> None:
@@ -149,7 +151,7 @@ class Reattacher:
         self._stored.pop(key, None)
 
 
-def _any_like(request: AddressRequest) -> AddressRequest:
+def _any_in_same_subnet(request: AddressRequest) -> AddressRequest:
     return AnyInSubnet(request.interface.network) if isinstance(request, SpecificAddress) else request
 
 
@@ -172,10 +174,11 @@ def encode_spec(spec: AttachSpec) -> bytes:
 def decode_spec(row: bytes) -> AttachSpec:
     """Decode an attach request from the state file; raise `WeaveError` if it is invalid."""
     body = expect_map(unpack(row), "an attachment")
-    mac, mtu = body.get("mac"), body.get("mtu")
+    mac = body.get("mac")
+    mtu = body.get("mtu")
     addresses = [
-        parse_interface(without_zone(expect_str(item, "address")))
-        for item in expect_list(body.get("addresses"), "addresses")
+        parse_interface(without_zone(expect_str(address, "address")))
+        for address in expect_list(body.get("addresses"), "addresses")
     ]
     if not addresses:
         raise LocalError("invalid attachment in the state file: no addresses")
@@ -184,7 +187,7 @@ def decode_spec(row: bytes) -> AttachSpec:
         netns=Path(),
         interface=expect_str(body.get("interface"), "interface"),
         requests=tuple(map(SpecificAddress, addresses)),
-        fqdns=tuple(expect_str(item, "name") for item in expect_list(body.get("fqdns"), "names")),
+        fqdns=tuple(expect_str(fqdn, "name") for fqdn in expect_list(body.get("fqdns"), "names")),
         mac=mac if isinstance(mac, str) else None,
         mtu=mtu if isinstance(mtu, int) else None,
         default_route=body.get("default_route") is True,

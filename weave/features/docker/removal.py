@@ -15,7 +15,8 @@ async def remove_networks(daemon: Daemon, networks: Networks, *, force: bool) ->
 
     Without `force`, raise `Conflict` and remove nothing if a container uses a network or Docker does not respond.
     """
-    listed, containers = await daemon.networks(), await daemon.containers()
+    listed = await daemon.networks()
+    containers = await daemon.containers()
     if listed is None or containers is None:
         names = ", ".join(networks.local_names())
         problem = f"Docker does not respond, so it keeps the weave networks {names}"
@@ -23,7 +24,8 @@ async def remove_networks(daemon: Daemon, networks: Networks, *, force: bool) ->
             raise Conflict(f"{problem}; start Docker, or use --force")
         return [f"{problem}; remove them with `docker network rm`"] if names else []
     users = {
-        network.name: sorted(item.name for item in containers if network.name in item.networks) for network in listed
+        network.name: sorted(container.name for container in containers if network.name in container.networks)
+        for network in listed
     }
     if any(users.values()) and not force:
         in_use = ", ".join(f"{name} ({' '.join(names)})" for name, names in sorted(users.items()) if names)
@@ -31,10 +33,10 @@ async def remove_networks(daemon: Daemon, networks: Networks, *, force: bool) ->
             f"containers still use these Docker networks: {in_use}; remove the containers with "
             "`docker compose down` or `docker rm`, or disconnect them with `weave reset --force`"
         )
-    return [await _remove(daemon, network.identity, network.name, users[network.name]) for network in listed]
+    return [await _remove(daemon, network.network_id, network.name, users[network.name]) for network in listed]
 
 
-async def _remove(daemon: Daemon, identity: str, name: str, containers: list[str]) -> str:
+async def _remove(daemon: Daemon, network_id: str, name: str, containers: list[str]) -> str:
     try:
         for container in containers:
             await daemon.engine.call(
@@ -45,7 +47,7 @@ async def _remove(daemon: Daemon, identity: str, name: str, containers: list[str
                 deadline_s=START_DEADLINE_S,
                 body={"Container": container, "Force": True},
             )
-        await daemon.engine.call("DELETE", "networks", identity, deadline_s=START_DEADLINE_S)
+        await daemon.engine.call("DELETE", "networks", network_id, deadline_s=START_DEADLINE_S)
     except EnvironmentFailure as exc:
         raise EnvironmentFailure(f"cannot remove the Docker network {name}: {exc}") from exc
     return f"removed the Docker network {name}" + (f", and disconnected {' '.join(containers)}" if containers else "")

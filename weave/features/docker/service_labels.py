@@ -13,7 +13,7 @@ from weave.api.address_request import AddressRequest, AnyInSubnet
 from weave.api.services import LABEL, ServiceSpec, parse_label
 from weave.controllers.containers.lifecycle import Containers
 from weave.errors import WeaveError
-from weave.features.docker.engine import Engine, containers_with_label, display_name, reading
+from weave.features.docker.engine import DockerEngine, containers_with_label, display_name, parsing
 from weave.features.docker.events import ContainerEvent
 from weave.logs import fields
 
@@ -25,7 +25,7 @@ DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[obje
 class ServiceLabels:
     """Defines the services that container labels declare, and reports the labels that have no effect."""
 
-    def __init__(self, engine: Engine, containers: Containers, define: DefineService) -> None:
+    def __init__(self, engine: DockerEngine, containers: Containers, define: DefineService) -> None:
         """Store the callback `define`, which creates a service and must be idempotent."""
         self._engine = engine
         self._containers = containers
@@ -35,13 +35,13 @@ class ServiceLabels:
 
     def warnings(self) -> list[str]:
         """Return a warning for each attached container whose label `weave.service` has no effect."""
-        attached = {item.container for item in self._containers.attachments()} if self._failures else ()
+        attached = {attachment.container for attachment in self._containers.attachments()} if self._failures else ()
         return sorted(text for container, text in self._failures.items() if container in attached)
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Define the service of a container that started."""
         if event.kind == "start":
-            await self._define_of(event.container)
+            await self._define_for(event.container)
         elif event.kind == "destroy":
             self._failures.pop(event.container, None)
 
@@ -49,9 +49,9 @@ class ServiceLabels:
         """Define the services of the containers that started while Docker's events were not being watched."""
         self._failures.clear()
         for container in await containers_with_label(self._engine, LABEL):
-            await self._define_of(container)
+            await self._define_for(container)
 
-    async def _define_of(self, container: str) -> None:
+    async def _define_for(self, container: str) -> None:
         networks = sorted(
             {
                 address.network
@@ -63,16 +63,16 @@ class ServiceLabels:
         )
         if not networks:
             return
-        found = await self._engine.inspect("containers", container, "json")
-        with reading(f"container {container[:12]}"):
-            label = str((found["Config"].get("Labels") or {}).get(LABEL, ""))
+        description = await self._engine.inspect("containers", container, "json")
+        with parsing(f"container {container[:12]}"):
+            label = str((description["Config"].get("Labels") or {}).get(LABEL, ""))
         if not label:
             return
         self._failures.pop(container, None)
         try:
             await self._define(parse_label(label), list(map(AnyInSubnet, networks)))
         except WeaveError as exc:
-            name = display_name(found, container)
+            name = display_name(description, container)
             self._failures[container] = f"the label {LABEL}={label[:80]!r} of container {name} has no effect: {exc}"
             log.warning(
                 "cannot create the service declared in a container's label",

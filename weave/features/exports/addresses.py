@@ -37,12 +37,15 @@ class ClusterSetIps:
     """Owns the ClusterSet IPs that this host gossips in the channel `imports`, and their IPAM allocations."""
 
     def __init__(
-        self, mesh: MeshService, me: PeerName, store: Store, address_manager: AddressManager, reserve: Reserve
+        self, mesh: MeshService, local_peer: PeerName, store: Store, address_manager: AddressManager, reserve: Reserve
     ) -> None:
         self.values = LwwMap[str, tuple[IPAddress, ...]]()
-        self.replica = ReplicatedMap(mesh, me, store, CLUSTERSET_IPS, self.values, self._changed)
+        self.replica = ReplicatedMap(mesh, local_peer, store, CLUSTERSET_IPS, self.values, self._changed)
         self.on_changed = Hook[[Sequence[str]]]()
-        self._mesh, self._me, self._address_manager, self._reserve = mesh, me, address_manager, reserve
+        self._mesh = mesh
+        self._local_peer = local_peer
+        self._address_manager = address_manager
+        self._reserve = reserve
         self._addresses: dict[str, tuple[IPAddress, ...]] = {}
         self._reserved: Counter[IPAddress] = Counter()
         self._unused_since: dict[str, float] = {}
@@ -79,13 +82,14 @@ class ClusterSetIps:
 
     async def withdraw(self) -> None:
         """Withdraw and release the ClusterSet IPs that this host allocated. Used if the router has no cluster name."""
-        for key in self.values.published_by(self._me):
+        for key in self.values.published_by(self._local_peer):
             self.replica.publish(key, None)
         await self._release_unused()
 
     def _is_leader(self) -> bool:
         return self.can_allocate and not any(
-            peer.reachable and ALLOCATES in peer.features and peer.name < self._me for peer in self._mesh.core.peers()
+            peer.reachable and ALLOCATES in peer.features and peer.name < self._local_peer
+            for peer in self._mesh.core.peers()
         )
 
     async def _release_unused(self) -> None:
@@ -102,7 +106,8 @@ class ClusterSetIps:
         """
         changed: list[IPAddress] = []
         for key in keys:
-            old, new = self._addresses.pop(key, ()), self.values.get(key) or ()
+            old = self._addresses.pop(key, ())
+            new = self.values.get(key) or ()
             if new:
                 self._addresses[key] = new
             self._reserved.update(new)

@@ -33,7 +33,7 @@ from weave.features.exports import findings, state
 from weave.features.exports.addresses import ALLOCATES, ClusterSetIps
 from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes
 from weave.features.exports.publisher import LocalServices, Publisher
-from weave.features.exports.state import ClusterSet, Import
+from weave.features.exports.state import ClusterSet, ImportedService
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -43,10 +43,10 @@ DEBOUNCE_S = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class ExportHost:
+class ExportDependencies:
     """The router components that the `Exports` controller depends on."""
 
-    me: PeerName
+    local_peer: PeerName
     cluster: Cluster
     default_subnets: Sequence[IPNetwork]
     inter_cluster: MeshService
@@ -66,19 +66,20 @@ class ExportHost:
 class Exports:
     """Exports this host's services, and imports the services of all clusters."""
 
-    def __init__(self, host: ExportHost, addresses: ClusterSetIps) -> None:
-        self._host, self._addresses = host, addresses
+    def __init__(self, host: ExportDependencies, addresses: ClusterSetIps) -> None:
+        self._host = host
+        self._addresses = addresses
         self._entries = PeerTable[str, Export]()
-        self.table = GossipTable(host.inter_cluster, host.me, EXPORTS, self._entries, self._services_changed)
+        self.table = GossipTable(host.inter_cluster, host.local_peer, EXPORTS, self._entries, self._services_changed)
         self.publisher = Publisher(
             self.table, host.store, host.cluster.name, host.default_subnets, host.services, host.attached
         )
-        self._imports: dict[str, Import] = {}
-        self._hosts = ClusterSet(host.me, {}, frozenset())
+        self._imports: dict[str, ImportedService] = {}
+        self._hosts = ClusterSet(host.local_peer, {}, frozenset())
         self._peers = RecentPeers()
         self._changed: set[str] = set()
         self._over_limit: set[str] = set()
-        self._synced = Synced(host.me, expects_peers=True)
+        self._synced = Synced(host.local_peer, expects_peers=True)
         self._reconciler = Reconciler(
             "service-imports",
             self._reconcile,
@@ -149,7 +150,8 @@ class Exports:
     # --- imports -------------------------------------------------------------------------------------------------
 
     async def _reconcile(self) -> None:
-        keys, self._changed = self._changed | self._over_limit, set()
+        keys = self._changed | self._over_limit
+        self._changed = set()
         hosts = self._read_hosts()
         if hosts != self._hosts:
             self._hosts = hosts
@@ -166,12 +168,14 @@ class Exports:
             self._allocation.trigger()
 
     def _read_hosts(self) -> ClusterSet:
-        members, reachable, now = self._host.members(), self._host.reachable(), trio.current_time()
+        members = self._host.members()
+        reachable = self._host.reachable()
+        now = trio.current_time()
         recent = self._peers.update(reachable, now)
         if recent:
             self._reconciler.trigger_at(self._peers.deadline(now))
         connected = {cluster for peer, cluster in members.items() if peer in reachable}
-        return ClusterSet(self._host.me, members, reachable, recent, frozenset(self._host.joined()) - connected)
+        return ClusterSet(self._host.local_peer, members, reachable, recent, frozenset(self._host.joined()) - connected)
 
     def _update(self, key: str) -> None:
         service = state.merge(key, self._entries.entries(key), self._hosts)
@@ -194,10 +198,10 @@ class Exports:
             )
         else:
             name, _, cluster = key.partition(".")
-            record_store.joined.put_service(self._host.me, name, cluster, addresses)
+            record_store.joined.put_service(self._host.local_peer, name, cluster, addresses)
         record_store.joined_changed()
 
-    def _addresses_of(self, key: str, service: Import) -> list[IPAddress]:
+    def _addresses_of(self, key: str, service: ImportedService) -> list[IPAddress]:
         allocated = () if service.settings.is_headless else self._addresses.values.get(key) or ()
         return [address for address in allocated if address.version in service.settings.families]
 

@@ -23,7 +23,7 @@ def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
         address,
         {(frontend.protocol, frontend.port): port for frontend, port in ports.items()},
         tuple((frontend.protocol, range(frontend.port, frontend.last + 1)) for frontend in pools if frontend.last),
-        tuple(item for item in addresses if all(Target(item, port) in targets for port, targets in served)),
+        tuple(address for address in addresses if all(Target(address, port) in targets for port, targets in served)),
         is_pinned=any(pool.is_sticky for pool in pools.values()),
         is_imported=True,
     )

@@ -38,7 +38,7 @@ _KEY = re.compile(f"{_LABEL}[/.]{_LABEL}")
 _OPTIONAL_LABEL = re.compile(f"(?:{_LABEL})?")
 
 
-class Port(NamedTuple):
+class ExportedPort(NamedTuple):
     """One port or port range of an exported service."""
 
     name: str
@@ -50,7 +50,7 @@ class Port(NamedTuple):
     app_protocol: str = ""
 
 
-class Backend(NamedTuple):
+class ExportedBackend(NamedTuple):
     """One address of a ready pod or container."""
 
     address: IPAddress
@@ -63,7 +63,7 @@ class Backend(NamedTuple):
 class Export:
     """An exported service as one host publishes it: the service's settings, and the backends on that host."""
 
-    ports: tuple[Port, ...]
+    ports: tuple[ExportedPort, ...]
     families: tuple[int, ...] = (4,)
     created: int = 0
     is_headless: bool = False
@@ -71,7 +71,7 @@ class Export:
     """The values of `weave.api.exports.PROPERTIES` that are set."""
     labels: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
-    backends: tuple[Backend, ...] = ()
+    backends: tuple[ExportedBackend, ...] = ()
 
 
 def check_key(key: str) -> str:
@@ -97,7 +97,7 @@ def encode_export(export: Export) -> bytes:
             "properties": export.properties,
             "labels": export.labels,
             "annotations": export.annotations,
-            "backends": [[str(item.address), item.hostname, item.targets] for item in export.backends],
+            "backends": [[str(backend.address), backend.hostname, backend.targets] for backend in export.backends],
         }
     )
 
@@ -119,18 +119,18 @@ def read_export(value: object) -> Export:
         _texts(body, "labels"),
         _texts(body, "annotations"),
         tuple(
-            _backend(item, len(ports))
-            for item in expect_list(body.get("backends"), "the backends on one host", most=MAX_BACKENDS)
+            _backend(backend, len(ports))
+            for backend in expect_list(body.get("backends"), "the backends on one host", most=MAX_BACKENDS)
         ),
     )
 
 
-def _port(value: object) -> Port:
+def _port(value: object) -> ExportedPort:
     name, protocol, number, last, app_protocol = expect_list(value, "a port", size=5)
     if protocol not in ("tcp", "udp", "sctp"):
         raise WireError("invalid service export: the protocol of a port should be tcp, udp or sctp")
     first = expect_int(number, "a port", 1, MAX_PORT)
-    return Port(
+    return ExportedPort(
         _label(name, "the name of a port"),
         str(protocol),
         first,
@@ -139,9 +139,9 @@ def _port(value: object) -> Port:
     )
 
 
-def _backend(value: object, port_count: int) -> Backend:
+def _backend(value: object, port_count: int) -> ExportedBackend:
     address, hostname, targets = expect_list(value, "a backend", size=3)
-    return Backend(
+    return ExportedBackend(
         _address(address),
         _label(hostname, "the hostname of a backend"),
         tuple(
@@ -160,21 +160,21 @@ def _address(value: object) -> IPAddress:
     return address
 
 
-def _label(value: object, what: str) -> str:
+def _label(value: object, subject: str) -> str:
     if not isinstance(value, str) or not _OPTIONAL_LABEL.fullmatch(value):
-        raise WireError(f"{what} should be a DNS label")
+        raise WireError(f"{subject} should be a DNS label")
     return value
 
 
 def _texts(body: Mapping[str, object], key: str) -> dict[str, str]:
-    found = expect_map(body.get(key, {}), f"the {key}")
-    if len(found) > MAX_METADATA_ENTRIES:
-        raise WireError(f"{len(found)} {key} exceed the limit of {MAX_METADATA_ENTRIES}")
+    values = expect_map(body.get(key, {}), f"the {key}")
+    if len(values) > MAX_METADATA_ENTRIES:
+        raise WireError(f"{len(values)} {key} exceed the limit of {MAX_METADATA_ENTRIES}")
     return {
         expect_str(name, f"a key of the {key}", most=MAX_METADATA_CHARACTERS): expect_str(
             text, f"a value of the {key}", most=MAX_METADATA_CHARACTERS
         )
-        for name, text in sorted(found.items())
+        for name, text in sorted(values.items())
     }
 
 

@@ -17,7 +17,15 @@ from weave.api import exports as api
 from weave.cni.reading import decode
 from weave.controllers.replicated import GossipTable
 from weave.errors import LocalError
-from weave.features.exports.gossip import EXPORTS, Backend, Export, Port, check_key, is_kubernetes, read_export
+from weave.features.exports.gossip import (
+    EXPORTS,
+    Export,
+    ExportedBackend,
+    ExportedPort,
+    check_key,
+    is_kubernetes,
+    read_export,
+)
 from weave.features.services.gossip import Service
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
@@ -53,8 +61,12 @@ class Publisher:
         )
         self.refused: dict[str, str] = {}
         """The reason why each invalid export of the agent is not published."""
-        self._table, self._store, self._cluster, self._subnets = table, store, cluster, subnets
-        self._services, self._attached = services, attached
+        self._table = table
+        self._store = store
+        self._cluster = cluster
+        self._subnets = subnets
+        self._services = services
+        self._attached = attached
         self._exports: dict[str, Export] = {}
         self._published: set[str] = set()
         self._listed: set[str] = set()
@@ -77,7 +89,9 @@ class Publisher:
         started. Its key `refused` maps each refused export to the reason.
         """
         message = decode(data)
-        documents = {item.text("service"): item.values for item in message.objects("changed", api.MAX_SERVICES)}
+        documents = {
+            document.text("service"): document.values for document in message.objects("changed", api.MAX_SERVICES)
+        }
         async with self._lock:
             if message.flag("begins"):
                 self._listed = set()
@@ -88,11 +102,9 @@ class Publisher:
             self._is_complete |= ends
         return {"complete": self._is_complete, "refused": dict(self.refused)}
 
-    async def _replace(self, documents: Mapping[str, Mapping[str, object]], gone: Collection[str]) -> None:
-        exports, refused = (
-            {key: value for key, value in self._exports.items() if key not in gone},
-            {key: reason for key, reason in self.refused.items() if key not in gone},
-        )
+    async def _replace(self, documents: Mapping[str, Mapping[str, object]], deleted: Collection[str]) -> None:
+        exports = {key: value for key, value in self._exports.items() if key not in deleted}
+        refused = {key: reason for key, reason in self.refused.items() if key not in deleted}
         for key, document in documents.items():
             exports.pop(key, None)
             refused.pop(key, None)
@@ -109,7 +121,8 @@ class Publisher:
         if rows:
             await self._store.commit(rows)
             self.reconciler.trigger()
-        self._exports, self.refused = exports, refused
+        self._exports = exports
+        self.refused = refused
 
     async def _publish(self) -> None:
         desired = dict(self._desired())
@@ -127,19 +140,25 @@ class Publisher:
     def _desired(self) -> Iterator[tuple[str, Export]]:
         attached = set(filter(self._is_shared, self._attached())) if self._exports else set()
         for key, export in self._exports.items():
-            yield key, replace(export, backends=tuple(item for item in export.backends if item.address in attached))
+            yield (
+                key,
+                replace(export, backends=tuple(backend for backend in export.backends if backend.address in attached)),
+            )
         for name, (service, backends) in self._services().items():
-            if families := sorted({item.version for item in service.addresses if self._is_shared(item.ip)}):
+            if families := sorted({address.version for address in service.addresses if self._is_shared(address.ip)}):
                 ports = service.spec.ports
                 targets = tuple(port.target for port in ports)
                 yield (
                     f"{name}.{self._cluster}",
                     Export(
-                        tuple(Port("", port.protocol, port.port, port.last if port.is_range else 0) for port in ports),
+                        tuple(
+                            ExportedPort("", port.protocol, port.port, port.last if port.is_range else 0)
+                            for port in ports
+                        ),
                         tuple(families),
                         properties={api.SESSION_AFFINITY: "ClientIP"} if service.spec.is_sticky else {},
                         backends=tuple(
-                            Backend(address, "", targets) for address in backends if self._is_shared(address)
+                            ExportedBackend(address, "", targets) for address in backends if self._is_shared(address)
                         ),
                     ),
                 )

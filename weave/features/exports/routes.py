@@ -13,18 +13,18 @@ if TYPE_CHECKING:
     from weave.features.exports.controller import Exports
 
 
-def _named(controller: "Exports | None") -> "Exports":
+def _require_cluster_name(controller: "Exports | None") -> "Exports":
     if controller is None:
         raise FeatureOff(UNNAMED)
     return controller
 
 
 async def _sync(controller: "Exports | None", call: ApiCall) -> ApiReply:
-    return ApiReply(value=await _named(controller).publisher.update(call.body))
+    return ApiReply(value=await _require_cluster_name(controller).publisher.update(call.body))
 
 
 async def _list(controller: "Exports | None", _call: ApiCall) -> ApiReply:
-    exports = _named(controller)
+    exports = _require_cluster_name(controller)
     reports = exports.reports()
     return ApiReply(render_imports(reports), {"Synced": exports.is_synced, "Services": reports})
 

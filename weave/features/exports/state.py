@@ -18,7 +18,7 @@ from weave.dns.cluster.services import ClusterService, PublishedPort, ServiceEnd
 from weave.dns.limits import MAX_SERVICE_RECORDS
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, Target
 from weave.features.balancing.slots import SIZES
-from weave.features.exports.gossip import Export, Port, is_kubernetes
+from weave.features.exports.gossip import Export, ExportedPort, is_kubernetes
 from weave.names import PeerName
 
 MAX_IMPORTED_BACKENDS = SIZES[-1]
@@ -29,7 +29,7 @@ MAX_IMPORTED_BACKENDS = SIZES[-1]
 class ClusterSet:
     """The hosts of the local cluster and of the joined clusters, and which of them are reachable."""
 
-    me: PeerName
+    local_peer: PeerName
     clusters: Mapping[PeerName, Cluster]
     """The cluster of each host of the local cluster and of the joined clusters."""
     reachable: frozenset[PeerName]
@@ -42,7 +42,7 @@ class ClusterSet:
     @property
     def is_connected(self) -> bool:
         """Return whether this host reaches another host, and at least one host of every joined cluster."""
-        return bool(self.reachable - {self.me}) and not self.unreachable_clusters
+        return bool(self.reachable - {self.local_peer}) and not self.unreachable_clusters
 
     def is_alive(self, peer: PeerName) -> bool:
         """Return whether a host is reachable, or was reachable a moment ago."""
@@ -62,7 +62,7 @@ class ImportedBackend:
 
 
 @dataclass(frozen=True, slots=True)
-class Import:
+class ImportedService:
     """A service that at least one cluster exports."""
 
     settings: Export
@@ -74,7 +74,7 @@ class Import:
     backends: tuple[ImportedBackend, ...]
 
 
-def merge(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSet) -> Import | None:
+def merge(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSet) -> ImportedService | None:
     """Return the import that results from the hosts' exports of one service; None if no cluster exports the service.
 
     A dead host cannot withdraw its export. So its export counts only while its whole cluster is unreachable, which
@@ -101,24 +101,26 @@ def merge(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSet) -> Im
         if hosts.is_alive(peer)
         for backend in _backends(peer, hosts.clusters[peer], entries[peer])
     )
-    return Import(settings, tuple(clusters), tuple(_conflicts(exports)), tuple(islice(backends, MAX_IMPORTED_BACKENDS)))
+    return ImportedService(
+        settings, tuple(clusters), tuple(_conflicts(exports)), tuple(islice(backends, MAX_IMPORTED_BACKENDS))
+    )
 
 
 def _may_export(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
     cluster = hosts.clusters.get(peer)
     if cluster is None or not (hosts.is_alive(peer) or cluster in hosts.unreachable_clusters):
         return False
-    return is_kubernetes(key) or (key.endswith(f".{cluster.name}") and cluster != hosts.clusters.get(hosts.me))
+    return is_kubernetes(key) or (key.endswith(f".{cluster.name}") and cluster != hosts.clusters.get(hosts.local_peer))
 
 
-def _union(ports: Iterable[Port]) -> tuple[Port, ...]:
+def _union(ports: Iterable[ExportedPort]) -> tuple[ExportedPort, ...]:
     """Return the ports in order, skipping each port whose name, or protocol and number, an earlier port uses."""
 
-    def collide(first: Port, second: Port) -> bool:
+    def collide(first: ExportedPort, second: ExportedPort) -> bool:
         overlaps = max(first.number, second.number) <= min(first.last or first.number, second.last or second.number)
         return (overlaps and first.protocol == second.protocol) or (first.name == second.name != "")
 
-    kept: list[Port] = []
+    kept: list[ExportedPort] = []
     for port in ports:
         if len(kept) < api.MAX_PORTS and not any(collide(port, other) for other in kept):
             kept.append(port)
@@ -153,38 +155,49 @@ def _backends(peer: PeerName, cluster: Cluster, export: Export) -> Iterator[Impo
             )
 
 
-def _eligible(service: Import, backends: Sequence[ImportedBackend], hosts: ClusterSet) -> list[ImportedBackend]:
+def _eligible(
+    service: ImportedService, backends: Sequence[ImportedBackend], hosts: ClusterSet
+) -> list[ImportedBackend]:
     """Return the backends that get the new connections of this host's clients."""
-    on_host = [item for item in backends if item.peer == hosts.me]
+    on_host = [backend for backend in backends if backend.peer == hosts.local_peer]
     if service.settings.properties.get(api.INTERNAL_TRAFFIC_POLICY) == "Local":
         return on_host
     distribution = service.settings.properties.get(api.TRAFFIC_DISTRIBUTION)
     if distribution == "PreferSameNode" and on_host:
         return on_host
-    reachable = [item for item in backends if item.peer in hosts.reachable]
-    local = [item for item in reachable if distribution and hosts.clusters[item.peer] == hosts.clusters.get(hosts.me)]
+    reachable = [backend for backend in backends if backend.peer in hosts.reachable]
+    local = [
+        backend
+        for backend in reachable
+        if distribution and hosts.clusters[backend.peer] == hosts.clusters.get(hosts.local_peer)
+    ]
     return local or reachable or list(backends)
 
 
-def pools(service: Import, addresses: Iterable[IPAddress], hosts: ClusterSet) -> dict[Frontend, Pool]:
+def pools(service: ImportedService, addresses: Iterable[IPAddress], hosts: ClusterSet) -> dict[Frontend, Pool]:
     """Return a backend pool for each TCP and UDP port of the service's ClusterSet IPs."""
-    found, is_sticky = {}, service.settings.properties.get(api.SESSION_AFFINITY) == "ClientIP"
+    by_frontend = {}
+    is_sticky = service.settings.properties.get(api.SESSION_AFFINITY) == "ClientIP"
     for address in addresses:
-        for port in (each for each in service.settings.ports if each.protocol in PROTOCOL_NUMBERS):
+        for port in (port for port in service.settings.ports if port.protocol in PROTOCOL_NUMBERS):
             key = port.protocol, port.number
             serving = [
-                item for item in service.backends if item.address.version == address.version and key in item.targets
+                backend
+                for backend in service.backends
+                if backend.address.version == address.version and key in backend.targets
             ]
-            ready = {Target(item.address, item.targets[key]) for item in _eligible(service, serving, hosts)}
-            found[Frontend(address, *key, port.last)] = Pool(
+            ready = {Target(backend.address, backend.targets[key]) for backend in _eligible(service, serving, hosts)}
+            by_frontend[Frontend(address, *key, port.last)] = Pool(
                 tuple(sorted(ready)),
                 is_sticky,
-                frozenset(Target(item.address, item.targets[key]) for item in serving) - ready,
+                frozenset(Target(backend.address, backend.targets[key]) for backend in serving) - ready,
             )
-    return found
+    return by_frontend
 
 
-def dns_data(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ClusterService | None:
+def dns_data(
+    key: str, service: ImportedService, addresses: Sequence[IPAddress], hosts: ClusterSet
+) -> ClusterService | None:
     """Return a Kubernetes service's DNS data for `clusterset.local`; None while a non-headless service has no IP."""
     namespace, _, name = key.partition("/")
     ports = service.settings.ports
@@ -199,28 +212,29 @@ def dns_data(key: str, service: Import, addresses: Sequence[IPAddress], hosts: C
             if addresses
             else None
         )
-    backends = [item for item in service.backends if item.peer in hosts.reachable] or service.backends
+    backends = [backend for backend in service.backends if backend.peer in hosts.reachable] or service.backends
     return ClusterService(
         namespace,
         name,
         endpoints=tuple(
             ServiceEndpoint(
-                f"{item.hostname or as_dns_label(str(item.address))}.{item.cluster}",
-                (item.address,),
+                f"{backend.hostname or as_dns_label(str(backend.address))}.{backend.cluster}",
+                (backend.address,),
                 tuple(
                     PublishedPort(port.name, port.protocol, target)
                     for port in ports
-                    if (target := item.targets.get((port.protocol, port.number)))
+                    if (target := backend.targets.get((port.protocol, port.number)))
                 ),
             )
-            for item in backends[: MAX_SERVICE_RECORDS // (1 + len(ports))]
+            for backend in backends[: MAX_SERVICE_RECORDS // (1 + len(ports))]
         ),
     )
 
 
-def report(key: str, service: Import, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ImportReport:
+def report(key: str, service: ImportedService, addresses: Sequence[IPAddress], hosts: ClusterSet) -> ImportReport:
     """Describe an imported service for the API: its IPs, ports, and number of reachable backends per cluster."""
-    settings, counts = service.settings, dict.fromkeys(service.clusters, 0)
+    settings = service.settings
+    counts = dict.fromkeys(service.clusters, 0)
     for backend in service.backends:
         counts[backend.cluster] += backend.peer in hosts.reachable
     return {

@@ -47,8 +47,10 @@ class PortActivity:
             key=lambda port: (-self._busy_at[port], port),
         )
         selected = [*((port, now) for port in busy), *((port, self._busy_at[port]) for port in idle)]
-        self._packets, self._busy_at = packets, dict(selected[:MAX_PORTS])
-        self._polled_at, self.poll_at = now, round(now) + 1 + len(packets) // POLLED_PORTS_PER_S
+        self._packets = packets
+        self._busy_at = dict(selected[:MAX_PORTS])
+        self._polled_at = now
+        self.poll_at = round(now) + 1 + len(packets) // POLLED_PORTS_PER_S
 
 
 def read_packet_counts(text: str) -> dict[str, int]:

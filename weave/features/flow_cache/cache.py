@@ -15,7 +15,7 @@ import trio
 from weave.addresses import ip_address
 from weave.features.flow_cache import conntrack, state
 from weave.features.flow_cache.kernel import KernelCache
-from weave.features.flow_cache.state import Admitted, Flow, Qdiscs, Usage
+from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, Qdiscs
 from weave.net.bridge.ports import BridgePorts
 from weave.net.host import inspection
 from weave.net.model import Packed
@@ -42,7 +42,7 @@ class ActiveCache:
             self._netfilter = stack.enter_context(Netlink(NETLINK_NETFILTER))
             conntrack.check_support(self._netfilter)
             self._resources = stack.pop_all()
-        self.entries: dict[bytes, Admitted] = {}
+        self.entries: dict[bytes, CachedFlow] = {}
         self.packets = 0
         """The number of packets that the cache has forwarded, as of the last sweep."""
         self._udp_port = udp_port
@@ -59,7 +59,8 @@ class ActiveCache:
         """Return the bytes that the cache has forwarded for each flow since the last call."""
         for key, entry in self.entries.items():
             self._count(entry, self._kernel.usage(key))
-        unreported, self._unreported = self._unreported, Counter()
+        unreported = self._unreported
+        self._unreported = Counter()
         return unreported
 
     def close(self) -> None:
@@ -91,41 +92,43 @@ class ActiveCache:
         for key, entry in self.entries.items():
             usage = self._kernel.usage(key)
             self._count(entry, usage)
-            if state.is_retired(entry, usage, ports, self._current_qdiscs()):
+            if state.should_evict(entry, usage, ports, self._current_qdiscs()):
                 retired.append(key)
             entry.swept_packets = usage.packets
         self._retire(retired)
-        conntrack.relax(self._netfilter, [entry.flow for entry in self.entries.values()])
+        conntrack.set_tcp_liberal(self._netfilter, [entry.flow for entry in self.entries.values()])
         self._nics = {}
 
     def _admit(self, proposals: Collection[tuple[bytes, int]], ports: BridgePorts) -> None:
         for key, egress in proposals:
             if self._admissions >= state.MAX_ADMISSIONS or len(self.entries) >= state.MAX_FLOWS:
                 return
-            flow, qdiscs = Flow.from_key(key), self._current_qdiscs()
+            flow = BridgedFlow.from_key(key)
+            qdiscs = self._current_qdiscs()
             target = state.target_of(flow, egress, ports, qdiscs)
             if target is None or key in self.entries:
                 continue
             self._admissions += 1
             nic = None if target.vtep is None else self._nic_towards(target.vtep)
-            conntrack.relax(self._netfilter, [flow])
+            conntrack.set_tcp_liberal(self._netfilter, [flow])
             if nic is None or nic in qdiscs.ingress:
                 self._kernel.admit(key, target._replace(vtep=None), qdiscs.changes)
             else:
                 self._kernel.admit(key, target, qdiscs.changes)
                 self._attached_nics.add(nic)
-            self.entries[key] = Admitted(flow, target, qdiscs.changes)
+            self.entries[key] = CachedFlow(flow, target, qdiscs.changes)
 
     def _retire(self, keys: Collection[bytes]) -> None:
         flows = [self.entries[key].flow for key in keys]
         for key in keys:
-            self._kernel.retire(key)
+            self._kernel.evict(key)
             del self.entries[key]
-        conntrack.relax(self._netfilter, flows)
+        conntrack.set_tcp_liberal(self._netfilter, flows)
         conntrack.restore_timeouts(self._netfilter, flows)
 
-    def _count(self, entry: Admitted, usage: Usage) -> None:
-        added, connection = usage.bytes - entry.counted.bytes, entry.flow.five_tuple
+    def _count(self, entry: CachedFlow, usage: FlowUsage) -> None:
+        added = usage.bytes - entry.counted.bytes
+        connection = entry.flow.five_tuple
         self.packets += usage.packets - entry.counted.packets
         entry.counted = usage
         if added and (connection in self._unreported or len(self._unreported) < MAX_UNREPORTED):

@@ -14,7 +14,7 @@ import errno
 from collections.abc import Sequence
 from pathlib import Path
 
-from weave.features.flow_cache.state import TCP, Flow
+from weave.features.flow_cache.state import TCP, BridgedFlow
 from weave.netlink import conntrack
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -28,7 +28,7 @@ def check_support(netfilter: Netlink) -> None:
     _get(netfilter, (bytes(4), bytes(4), TCP, 0, 0), "use conntrack over netlink (module nf_conntrack_netlink)")
 
 
-def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
+def set_tcp_liberal(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
     """Disable conntrack's TCP window check for these flows.
 
     Also clear the "highest ACK" and "unacknowledged data" flags of their conntrack entries.
@@ -36,7 +36,7 @@ def relax(netfilter: Netlink, flows: Sequence[Flow]) -> None:
     _update(netfilter, [conntrack.set_tcp_liberal(flow.five_tuple) for flow in flows if flow.protocol == TCP])
 
 
-def restore_timeouts(netfilter: Netlink, flows: Sequence[Flow]) -> None:
+def restore_timeouts(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
     """Reset the conntrack timeout of the established TCP connections among `flows`, after they leave the cache."""
     established = [
         flow

@@ -53,7 +53,8 @@ class FlowCache:
 
     def __init__(self, ports: Callable[[], BridgePorts], udp_port: int, *, enabled: bool) -> None:
         """`ports` returns the current ports of the bridge. `udp_port` is the VXLAN port."""
-        self._ports, self._udp_port = ports, udp_port
+        self._ports = ports
+        self._udp_port = udp_port
         self._active: ActiveCache | None = None
         self._reason = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
@@ -151,7 +152,9 @@ class FlowCache:
             log.info("the flow cache is off", extra=fields(reason=exc))
 
     def _unload(self) -> None:
-        active, self._active, self._reason = self._active, None, "the router is stopping"
+        active = self._active
+        self._active = None
+        self._reason = "the router is stopping"
         if active is None:
             return
         try:

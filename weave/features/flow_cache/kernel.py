@@ -16,7 +16,7 @@ from pathlib import Path
 
 from weave.errors import EnvironmentFailure
 from weave.features.flow_cache import state
-from weave.features.flow_cache.state import Target, Usage
+from weave.features.flow_cache.state import FlowUsage, ForwardTarget
 from weave.netlink import constants as nl
 from weave.netlink.connection import NetlinkFailure
 from weave.netlink.listener import listen
@@ -40,7 +40,9 @@ _PROGRAMS = {
     **dict.fromkeys(("port_ingress", "port_egress", "nic_ingress", "nic_egress"), ProgramType.TC),
     **dict.fromkeys(("invalidate", "revoke"), ProgramType.SOCKET_FILTER),
 }
-RTNLGRP_TC, XFRMNLGRP_SA, XFRMNLGRP_POLICY = 4, 3, 4
+RTNLGRP_TC = 4
+XFRMNLGRP_SA = 3
+XFRMNLGRP_POLICY = 4
 _SUBSCRIPTIONS = (
     ("invalidate", nl.NETLINK_NETFILTER, (nl.NFNLGRP_NFTABLES,)),
     (
@@ -135,16 +137,16 @@ class KernelCache:
         """Return the number of changes to qdiscs and tc filters so far."""
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 
-    def admit(self, key: bytes, target: Target, qdisc_changes: int) -> None:
+    def admit(self, key: bytes, target: ForwardTarget, qdisc_changes: int) -> None:
         """Add a flow to the cache. The fast path starts only after the bridge has forwarded the flow's next frame."""
         self._maps["flows"].put(
             key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"", qdisc_changes)
         )
 
-    def usage(self, key: bytes) -> Usage:
+    def usage(self, key: bytes) -> FlowUsage:
         """Read the counters of a cached flow."""
-        return Usage(*state.ENTRY.unpack(self._maps["flows"].get(key)))
+        return FlowUsage(*state.ENTRY.unpack(self._maps["flows"].get(key)))
 
-    def retire(self, key: bytes) -> None:
+    def evict(self, key: bytes) -> None:
         """Delete a flow from the cache."""
         self._maps["flows"].delete(key)

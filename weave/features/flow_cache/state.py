@@ -28,11 +28,12 @@ ADMISSION = Struct("=II4sI")
 ENTRY = Struct(f"={ADMISSION.size}xQQQ88x")
 CHANGES = Struct("=8xI12x")
 TUNNEL = Struct("=I2s2x")
-TRACE_BYTES, CANDIDATE_BYTES = 128, 16
+TRACE_BYTES = 128
+CANDIDATE_BYTES = 16
 _ADDRESS_BYTES = {4: 4, 6: 16}
 
 
-class Flow(NamedTuple):
+class BridgedFlow(NamedTuple):
     """One direction of a connection, as it enters the bridge."""
 
     port: int
@@ -67,7 +68,7 @@ class Flow(NamedTuple):
         return self.source, self.destination, self.protocol, self.source_port, self.destination_port
 
 
-class Usage(NamedTuple):
+class FlowUsage(NamedTuple):
     """The fields of a flow cache entry that the eBPF programs update while they forward the flow."""
 
     packets: int = 0
@@ -76,10 +77,10 @@ class Usage(NamedTuple):
     """The programs have seen a SYN, FIN or RST, and no longer use the entry."""
 
 
-_UNUSED = Usage()
+_UNUSED = FlowUsage()
 
 
-class Target(NamedTuple):
+class ForwardTarget(NamedTuple):
     """The destination to which the flow cache forwards a flow's frames."""
 
     port: int
@@ -89,14 +90,14 @@ class Target(NamedTuple):
 
 
 @dataclass(slots=True)
-class Admitted:
+class CachedFlow:
     """A flow with an entry in the cache."""
 
-    flow: Flow
-    target: Target
+    flow: BridgedFlow
+    target: ForwardTarget
     qdisc_changes: int
     """The kernel's count of qdisc changes at admission. The entry is unusable after the next change."""
-    counted: Usage = _UNUSED
+    counted: FlowUsage = _UNUSED
     """The usage that the router has added to its totals."""
     swept_packets: int | None = None
     """The entry's packet counter at the previous sweep; None before the first sweep."""
@@ -116,12 +117,12 @@ class Qdiscs:
         """Classify the network devices by whether they have qdiscs or tc filters that the cache must not bypass."""
         return cls(
             changes,
-            frozenset(item.device for item in qdiscs if item.kind != "noqueue"),
-            frozenset(item.device for item in qdiscs if item.kind in ("ingress", "clsact")),
+            frozenset(qdisc.device for qdisc in qdiscs if qdisc.kind != "noqueue"),
+            frozenset(qdisc.device for qdisc in qdiscs if qdisc.kind in ("ingress", "clsact")),
         )
 
 
-def target_of(flow: Flow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> Target | None:
+def target_of(flow: BridgedFlow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> ForwardTarget | None:
     """Return where the cache forwards a flow that leaves the bridge at the port `egress`; None if not cacheable.
 
     Source and destination must both be known endpoints, each behind its expected bridge port. So a flooded frame is
@@ -141,14 +142,14 @@ def target_of(flow: Flow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> Ta
             return None
     if flow.port == egress or len(vteps) == len(ends):
         return None
-    return Target(egress, egress not in ports.containers, next((vtep for vtep in vteps if len(vtep) == 4), None))
+    return ForwardTarget(egress, egress not in ports.containers, next((vtep for vtep in vteps if len(vtep) == 4), None))
 
 
 def _vxlan_for(vtep: Packed, ports: BridgePorts) -> int | None:
     return ports.vxlan.get(4 if len(vtep) == 4 else 6)
 
 
-def is_retired(entry: Admitted, usage: Usage, ports: BridgePorts, qdiscs: Qdiscs) -> bool:
+def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgePorts, qdiscs: Qdiscs) -> bool:
     """Return whether to remove a flow from the cache because it has ended, slowed down or become uncacheable.
 
     Call this once each time that the counters are read.

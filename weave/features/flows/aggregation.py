@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from heapq import nsmallest
 
-from weave.api.flows import COUNTED_S, FlowEndReport, FlowQuery, FlowReport
+from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport
 from weave.api.services import ServiceReport, containers_of, find_service, parse_port
 from weave.defaults import MAX_PORT
 from weave.features.flows.endpoints import EndpointNames
@@ -43,27 +43,31 @@ def _target(service: ServiceReport, port: str) -> str:
     """Translate a service port to its backends' target port. Return `port` unchanged if there is no unique match."""
     words = set(port.lower().split("/"))
     number = next((int(word) for word in words if word.isdecimal() and len(word) <= len(str(MAX_PORT))), 0)
-    ports = [each.select(number) or each for each in map(parse_port, service["Ports"])]
-    found = {f"{each.protocol}/{each.target}" for each in ports if words <= {each.protocol, str(each.port)}}
-    has_range = any(each.is_range and words == {each.protocol} for each in ports)
-    return found.pop() if len(found) == 1 and not has_range else port
+    ports = [service_port.select(number) or service_port for service_port in map(parse_port, service["Ports"])]
+    targets = {
+        f"{service_port.protocol}/{service_port.target}"
+        for service_port in ports
+        if words <= {service_port.protocol, str(service_port.port)}
+    }
+    has_range = any(service_port.is_range and words == {service_port.protocol} for service_port in ports)
+    return targets.pop() if len(targets) == 1 and not has_range else port
 
 
 @dataclass(slots=True)
 class CountedFlow:
     """The traffic from one client to one port of one server."""
 
-    client: FlowEndReport
-    server: FlowEndReport
+    client: FlowEndpointReport
+    server: FlowEndpointReport
     key: bytes
     """The key in the kernel's table."""
     is_served: bool
     """The client is outside the network, and its bytes are not counted."""
-    last: float = 0.0
-    slots: "array[int]" = field(default_factory=lambda: array("Q"))
+    last_seen_at: float = 0.0
+    minute_buckets: "array[int]" = field(default_factory=lambda: array("Q"))
     """The counts per minute, oldest first."""
 
-    def update_ends(self, client: FlowEndReport, server: FlowEndReport) -> bool:
+    def update_endpoints(self, client: FlowEndpointReport, server: FlowEndpointReport) -> bool:
         """Fill in the flow's missing endpoint names; return False if an IP was reassigned to another container."""
         for old, new in ((self.client, client), (self.server, server)):
             if old["ContainerID"] and new["ContainerID"] not in ("", old["ContainerID"]):
@@ -74,54 +78,61 @@ class CountedFlow:
 
     def add(self, now: float, connections: int, byte_count: int) -> None:
         """Add new connections and bytes to the current one-minute bucket."""
-        self.last, minute = now, int(now // SLOT_S)
-        if not self.slots or self.slots[-WIDTH] != minute:
-            self.slots.extend((minute, 0, 0))
-        self.slots[-2] += connections
-        self.slots[-1] += byte_count
+        self.last_seen_at = now
+        minute = int(now // SLOT_S)
+        if not self.minute_buckets or self.minute_buckets[-WIDTH] != minute:
+            self.minute_buckets.extend((minute, 0, 0))
+        self.minute_buckets[-2] += connections
+        self.minute_buckets[-1] += byte_count
 
     def since(self, moment: float) -> tuple[int, int]:
         """Return the connection and byte totals of the one-minute buckets from `moment` onwards."""
-        recent = [start for start in range(0, len(self.slots), WIDTH) if self.slots[start] >= moment // SLOT_S]
-        return sum(self.slots[start + 1] for start in recent), sum(self.slots[start + 2] for start in recent)
+        recent = [
+            start
+            for start in range(0, len(self.minute_buckets), WIDTH)
+            if self.minute_buckets[start] >= moment // SLOT_S
+        ]
+        return sum(self.minute_buckets[start + 1] for start in recent), sum(
+            self.minute_buckets[start + 2] for start in recent
+        )
 
     def forget(self, minute: int) -> None:
         """Drop the one-minute buckets that are older than `minute`."""
-        while self.slots and self.slots[0] < minute:
-            del self.slots[:WIDTH]
+        while self.minute_buckets and self.minute_buckets[0] < minute:
+            del self.minute_buckets[:WIDTH]
 
 
 class FlowStore:
     """The flows that one host counts."""
 
-    def __init__(self, ends: EndpointNames) -> None:
-        self._ends = ends
+    def __init__(self, endpoints: EndpointNames) -> None:
+        self._endpoints = endpoints
         self.flows: dict[bytes, CountedFlow] = {}
         """The current flows, indexed by their nftables set key."""
-        self.past: list[CountedFlow] = []
+        self.removed_flows: list[CountedFlow] = []
         """Flows of removed containers whose address now belongs to another container."""
-        self.seen: Totals = {}
+        self.last_totals: Totals = {}
         """The kernel's counters at the last reading."""
 
     def set_baseline(self, totals: Totals) -> None:
         """Set the counters from which the next `update` computes the increase."""
-        self.seen = totals
+        self.last_totals = totals
 
     def update(self, totals: Totals, now: float) -> None:
         """Add the increase of the kernel's flow counters since the previous poll to the stored flows."""
         for name, counted in totals.items():
-            seen = self.seen.get(name, {})
+            seen = self.last_totals.get(name, {})
             for key, total in counted.items():
                 before = seen.get(key, 0)
                 if total != before:  # a smaller total belongs to a new element
                     self._count(name[:-1], key, now, total - before if total > before else total, is_new=not before)
-        self.seen = totals
+        self.last_totals = totals
         self._forget(now)
 
     def add_cached(self, cached: Mapping[FiveTuple, int], now: float) -> None:
         """Add the bytes that the flow cache forwarded, which the nftables counters miss. Call this after `update`."""
         for (source, destination, protocol, source_port, destination_port), byte_count in cached.items():
-            counted = self.seen.get("carried4" if len(source) == 4 else "carried6", {})
+            counted = self.last_totals.get("carried4" if len(source) == 4 else "carried6", {})
             request = write_key(source, destination, protocol, destination_port)
             key = request if request in counted else write_key(destination, source, protocol, source_port)
             if key in counted:
@@ -130,17 +141,20 @@ class FlowStore:
     def forget(self, name: str, keys: Iterable[bytes]) -> None:
         """Forget the last counter values of these flows, after the flows were deleted from the nftables set `name`."""
         deleted = set(keys)
-        self.seen = {**self.seen, name: {key: total for key, total in self.seen[name].items() if key not in deleted}}
+        self.last_totals = {
+            **self.last_totals,
+            name: {key: total for key, total in self.last_totals[name].items() if key not in deleted},
+        }
 
     def reports(self, now: float, since_s: float, host: str) -> list[FlowReport]:
         """Return a report for each flow that was active in the last `since_s` seconds."""
-        found: list[FlowReport] = []
-        for flow in (*self.flows.values(), *self.past):
-            if now - flow.last > since_s:
+        reports: list[FlowReport] = []
+        for flow in (*self.flows.values(), *self.removed_flows):
+            if now - flow.last_seen_at > since_s:
                 continue
             connections, byte_count = flow.since(now - since_s)
             _, _, protocol, port = read_key(flow.key)
-            found.append(
+            reports.append(
                 {
                     "From": flow.client,
                     "To": flow.server,
@@ -148,36 +162,36 @@ class FlowStore:
                     "Port": port,
                     "Connections": connections,
                     "Bytes": None if flow.is_served else byte_count,
-                    "SecondsAgo": round(now - flow.last, 1),
+                    "SecondsAgo": round(now - flow.last_seen_at, 1),
                     "Verdict": "allowed",
                     "Policy": "",
                     "Host": host,
                 }
             )
-        return found
+        return reports
 
-    def _count(self, what: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:
+    def _count(self, set_name: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:
         client, server, protocol, _ = read_key(key)
         # The host of the client counts a connection. Another one may see its packets, too, when a bridge floods them.
-        is_counted_there = self._ends.is_container if what == "served" else self._ends.is_elsewhere
+        is_counted_there = self._endpoints.is_container if set_name == "served" else self._endpoints.is_remote
         if is_counted_there(client):
             return
-        ends = self._ends.at(client), self._ends.at(server)
+        endpoints = self._endpoints.endpoint_at(client), self._endpoints.endpoint_at(server)
         flow = self.flows.get(key)
-        if flow is not None and not flow.update_ends(*ends):
-            self.past.append(flow)
+        if flow is not None and not flow.update_endpoints(*endpoints):
+            self.removed_flows.append(flow)
             flow = None
         if flow is None:
-            flow = self.flows[key] = CountedFlow(*ends, key, is_served=what == "served")
+            flow = self.flows[key] = CountedFlow(*endpoints, key, is_served=set_name == "served")
         connections = int(is_new) if protocol == UDP else number
-        flow.add(now, *((0, number) if what == "carried" else (connections, 0)))
+        flow.add(now, *((0, number) if set_name == "carried" else (connections, 0)))
 
     def _forget(self, now: float) -> None:
-        self.past = [flow for flow in self.past if now - flow.last <= COUNTED_S][-MAX_FLOWS:]
-        old = [key for key, flow in self.flows.items() if now - flow.last > COUNTED_S]
+        self.removed_flows = [flow for flow in self.removed_flows if now - flow.last_seen_at <= COUNTED_S][-MAX_FLOWS:]
+        old = [key for key, flow in self.flows.items() if now - flow.last_seen_at > COUNTED_S]
         if len(self.flows) - len(old) > MAX_FLOWS:
-            old = nsmallest(len(self.flows) - MAX_FLOWS, self.flows, key=lambda key: self.flows[key].last)
+            old = nsmallest(len(self.flows) - MAX_FLOWS, self.flows, key=lambda key: self.flows[key].last_seen_at)
         for key in old:
             del self.flows[key]
-        for flow in (*self.flows.values(), *self.past):
+        for flow in (*self.flows.values(), *self.removed_flows):
             flow.forget(int((now - COUNTED_S) // SLOT_S))

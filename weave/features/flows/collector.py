@@ -61,7 +61,7 @@ class PolicyVerdicts(NamedTuple):
     missing_reason: str = ""
 
 
-async def denied_flows(socket: Path, ends: EndpointNames, since_s: int, host: str) -> PolicyVerdicts:
+async def denied_flows(socket: Path, endpoint_names: EndpointNames, since_s: int, host: str) -> PolicyVerdicts:
     """Return the flows that weave-npc denied, and a warning if the list is incomplete.
 
     The result is empty if weave-npc is not running.
@@ -74,7 +74,7 @@ async def denied_flows(socket: Path, ends: EndpointNames, since_s: int, host: st
         if not isinstance(answer, dict):
             return PolicyVerdicts(missing_reason=OLD)
         return PolicyVerdicts(
-            [_flow(row, ends, host) for row in answer["denials"]],
+            [_flow(row, endpoint_names, host) for row in answer["denials"]],
             [
                 {
                     "Policy": str(row["policy"]),
@@ -93,8 +93,8 @@ async def denied_flows(socket: Path, ends: EndpointNames, since_s: int, host: st
         return PolicyVerdicts(missing_reason=NO_REPLY)
 
 
-def _flow(row: Mapping[str, str | int | float], ends: EndpointNames, host: str) -> FlowReport:
-    client, server = (ends.at(parse_address(str(row[name]))) for name in ("source", "destination"))
+def _flow(row: Mapping[str, str | int | float], endpoint_names: EndpointNames, host: str) -> FlowReport:
+    client, server = (endpoint_names.endpoint_at(parse_address(str(row[name]))) for name in ("source", "destination"))
     direction = f" ({row['direction']})" if row["direction"] else ""
     request = f": {row['request']}" if row.get("request") else ""
     return {
@@ -122,27 +122,27 @@ class FlowCollector:
     def __init__(
         self,
         *,
-        ends: EndpointNames,
+        endpoint_names: EndpointNames,
         endpoints: Callable[[], Sequence[EndpointReport]],
         changes: ChangeCounter,
         nickname: str,
         file: Path,
-        memory: HistoryFile,
+        history_file: HistoryFile,
         policy_socket: Path,
-        cached: Callable[[], Mapping[FiveTuple, int]] = dict,
+        take_cached_bytes: Callable[[], Mapping[FiveTuple, int]] = dict,
     ) -> None:
         """Create the collector of this host's flows.
 
-        `endpoints` returns the endpoints of all hosts, and `changes` counts endpoint changes. `cached`
+        `endpoints` returns the endpoints of all hosts, and `changes` counts endpoint changes. `take_cached_bytes`
         returns the bytes that the flow cache has forwarded since the previous call.
         """
-        self._cached = cached
-        self._names = ends
+        self._take_cached_bytes = take_cached_bytes
+        self._names = endpoint_names
         self._endpoints = endpoints
         self._changes = changes
         self._nickname = nickname
         self._file = file
-        self._history = memory
+        self._history = history_file
         self._policy_socket = policy_socket
         self._store: FlowStore | None = None
         self._table = ManagedTable(
@@ -175,10 +175,10 @@ class FlowCollector:
 
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[RequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
-        found = [] if query.denied else await self._allowed(query)
+        flows = [] if query.denied else await self._allowed(query)
         verdicts = await denied_flows(self._policy_socket, self._names, query.since_s, self._nickname)
-        found += filter(query.matches, verdicts.refused)
-        return found, verdicts.requests, self._error or verdicts.missing_reason or (FULL if self._is_full else "")
+        flows += filter(query.matches, verdicts.refused)
+        return flows, verdicts.requests, self._error or verdicts.missing_reason or (FULL if self._is_full else "")
 
     async def _allowed(self, query: FlowQuery) -> list[FlowReport]:
         if time.monotonic() - self._read_at > FRESH_S:
@@ -188,10 +188,10 @@ class FlowCollector:
             return [] if store is None else await trio.to_thread.run_sync(self._select, store, query)
 
     def _select(self, store: FlowStore, query: FlowQuery) -> list[FlowReport]:
-        found = store.reports(time.monotonic(), query.since_s, self._nickname)
+        flows = store.reports(time.monotonic(), query.since_s, self._nickname)
         if query.since_s > COUNTED_S:
-            found += self._history.reports(query.since_s, found)
-        return [flow for flow in found if query.matches(flow)]
+            flows += self._history.reports(query.since_s, flows)
+        return [flow for flow in flows if query.matches(flow)]
 
     async def _save_history(self) -> None:
         """Load the flow history, then periodically merge the counted flows into the history and save it to disk."""
@@ -208,7 +208,7 @@ class FlowCollector:
         """Keep the endpoint names up to date, so that the flows of short-lived containers get names too."""
         generation = None
         while True:
-            generation = await self._changes.beyond(generation)
+            generation = await self._changes.wait_for_change(generation)
             await self._update_endpoints()
             await trio.sleep(ENDPOINTS_INTERVAL_S)
 
@@ -236,7 +236,7 @@ class FlowCollector:
         if self._is_reset:
             self._store.set_baseline({})
             self._is_reset = False
-        await trio.to_thread.run_sync(self._read_counters, self._store, self._cached())
+        await trio.to_thread.run_sync(self._read_counters, self._store, self._take_cached_bytes())
 
     def _table_damaged(self, name: TableName) -> None:
         self._is_reset |= self._table.kernel.table_schema(name) is None
@@ -256,16 +256,16 @@ class FlowCollector:
             await self._table.kernel.load(deletion(FLOWS), "reset the flow counters", ADVICE)
         return FlowStore(self._names)
 
-    def _read_counters(self, store: FlowStore, cached: Mapping[FiveTuple, int]) -> None:
+    def _read_counters(self, store: FlowStore, take_cached_bytes: Mapping[FiveTuple, int]) -> None:
         """Read the flow counters into `store`, evict idle flows from nearly full sets, and save `store` when due."""
         started = time.thread_time()
         totals = read_counters()
         if totals is None:
             return  # another program has just deleted the table, and `ManagedTable` restores it
-        idle = idle_elements(totals, store.seen)
+        idle = idle_elements(totals, store.last_totals)
         now = self._read_at = time.monotonic()
         store.update(totals, now)
-        store.add_cached(cached, now)
+        store.add_cached(take_cached_bytes, now)
         for name, keys in idle.items():
             delete_elements(name, keys)
             store.forget(name, keys)

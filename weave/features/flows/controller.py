@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import trio
 
-from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, FlowsReport, RequestCountReport, merged
+from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, FlowsReport, RequestCountReport, merge_flows
 from weave.api.services import ServiceReport
 from weave.controllers.component import Component
 from weave.controllers.rpc import Body, RpcChannel, call_all
@@ -34,15 +34,15 @@ class Flows:
         self,
         mesh: MeshService,
         nickname: str,
-        counting: FlowCollector | None,
+        collector: FlowCollector | None,
         domain: str,
         services: Callable[[], Sequence[ServiceReport]],
     ) -> None:
-        """Create the controller. `counting` is None if flow counting is disabled on this host."""
+        """Create the controller. `collector` is None if flow counting is disabled on this host."""
         self.calls = RpcChannel(mesh, KIND, self._respond)
         self._mesh = mesh
         self._nickname = nickname
-        self._collector = counting
+        self._collector = collector
         self._domain = domain
         self._services = services
 
@@ -88,11 +88,11 @@ class Flows:
 
         answers, unanswered = await call_all(counting, query_peer, RPC_TIMEOUT_S)
         missing |= unanswered | {host: reason for host, (_, _, reason, _) in answers.items() if reason}
-        return merged(
-            [*flows, *(flow for found, *_ in answers.values() for flow in found)],
+        return merge_flows(
+            [*flows, *(flow for host_flows, *_ in answers.values() for flow in host_flows)],
             missing,
             sum(more for _, more, *_ in answers.values()),
-            [*requests, *(row for *_, found in answers.values() for row in found)],
+            [*requests, *(row for *_, host_requests in answers.values() for row in host_requests)],
         )
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:

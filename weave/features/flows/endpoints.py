@@ -7,7 +7,7 @@ flows are read from the kernel.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from weave.addresses import IPAddress, IPNetwork, ip_interface
-from weave.api.flows import FlowEndReport
+from weave.api.flows import FlowEndpointReport
 from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.labels import pod_of
@@ -41,7 +41,7 @@ class EndpointNames:
         """The current endpoints by `id()`, for change detection: an unchanged endpoint is the same object."""
         self._latest: Sequence[EndpointReport] = ()
         self._present: dict[IPAddress, EndpointReport] = {}
-        self._ends: dict[IPAddress, FlowEndReport] = {}
+        self._endpoints: dict[IPAddress, FlowEndpointReport] = {}
         self._removed: dict[IPAddress, None] = {}
         """The addresses of removed containers, oldest first."""
         self._local: set[IPAddress] = set()
@@ -72,7 +72,7 @@ class EndpointNames:
             for address in list(self._renamed)[:UPDATE_BATCH]:
                 del self._renamed[address]
                 if address in self._present:
-                    self._ends[address] = self._named(self._present[address], address)
+                    self._endpoints[address] = self._named(self._present[address], address)
             yield
 
     def _add(self, row: EndpointReport) -> None:
@@ -90,40 +90,41 @@ class EndpointNames:
         while len(self._removed) > MAX_REMOVED:
             oldest = next(iter(self._removed))
             del self._removed[oldest]
-            self._ends.pop(oldest, None)
+            self._endpoints.pop(oldest, None)
             self._local.discard(oldest)
 
-    def at(self, address: IPAddress) -> FlowEndReport:
+    def endpoint_at(self, address: IPAddress) -> FlowEndpointReport:
         """Return the endpoint that owns an address, or else the address's most recent owner."""
-        known = self._ends.get(address)
+        known = self._endpoints.get(address)
         if known is not None:
             return known
         name = min(self._joined_names(address), default=str(address)).removesuffix(self._domain)
         return {"Name": name, "Address": str(address), "NickName": "", "ContainerID": ""}
 
-    def is_elsewhere(self, address: IPAddress) -> bool:
+    def is_remote(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a remote container or a remote host on the weave network."""
-        return address not in self._local and (address in self._ends or self._is_in_range(address))
+        return address not in self._local and (address in self._endpoints or self._is_in_range(address))
 
     def is_container(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a container. Unknown addresses in an IPAM range count as containers."""
-        end = self._ends.get(address)
-        if end is not None:
-            return end["ContainerID"] != EXPOSE_IDENT
+        endpoint = self._endpoints.get(address)
+        if endpoint is not None:
+            return endpoint["ContainerID"] != EXPOSE_IDENT
         return self._is_in_range(address)
 
     def _is_in_range(self, address: IPAddress) -> bool:
         return any(address.version == range_.version and address in range_ for range_ in self._ranges)
 
-    def _named(self, endpoint: EndpointReport, address: IPAddress) -> FlowEndReport:
-        pod, names = pod_of(endpoint["Labels"]), [] if self._names is None else self._names(address)
+    def _named(self, endpoint: EndpointReport, address: IPAddress) -> FlowEndpointReport:
+        pod = pod_of(endpoint["Labels"])
+        names = [] if self._names is None else self._names(address)
         if endpoint["ContainerID"] == EXPOSE_IDENT:
             name = endpoint["NickName"]
         elif pod is not None:
             name = "/".join(pod)
         elif names:
             name = names[0].removesuffix(self._domain)
-        elif (known := self.at(address))["ContainerID"] == endpoint["ContainerID"]:
+        elif (known := self.endpoint_at(address))["ContainerID"] == endpoint["ContainerID"]:
             name = known["Name"]  # the DNS record of a removed container can be withdrawn before its endpoint
         else:
             name = endpoint["ContainerID"][:SHORT_ID]

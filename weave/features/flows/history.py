@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import nsmallest
 
-from weave.api.flows import MAX_SINCE_S, FlowEndReport, FlowReport, PairKey, pair_key
+from weave.api.flows import MAX_SINCE_S, FlowEndpointReport, FlowReport, PairKey, pair_key
 from weave.features.flows.aggregation import CountedFlow
 from weave.features.flows.ruleset import PROTOCOLS, read_key
 
@@ -24,11 +24,11 @@ MAX_PAIRS = 20_000
 class HistoryEntry:
     """One history entry: a client, and the server and port that the client connected to."""
 
-    client: FlowEndReport
-    server: FlowEndReport
+    client: FlowEndpointReport
+    server: FlowEndpointReport
     protocol: str
     port: int
-    last: float
+    last_seen_at: float
     """Unix time."""
 
 
@@ -44,17 +44,17 @@ class FlowHistory:
         `offset` is the Unix time minus the monotonic time.
         """
         for flow in counted:
-            if flow.last > beyond:
+            if flow.last_seen_at > beyond:
                 _, _, protocol, port = read_key(flow.key)
-                one = HistoryEntry(flow.client, flow.server, PROTOCOLS[protocol], port, flow.last + offset)
-                key = pair_key(one.client, one.server, one.protocol, port)
+                entry = HistoryEntry(flow.client, flow.server, PROTOCOLS[protocol], port, flow.last_seen_at + offset)
+                key = pair_key(entry.client, entry.server, entry.protocol, port)
                 known = self.flows.get(key)
-                if known is None or known.last <= one.last:
-                    self.flows[key] = one
+                if known is None or known.last_seen_at <= entry.last_seen_at:
+                    self.flows[key] = entry
 
     def forget(self, now: float) -> None:
         """Drop expired flows. Above the size limit, evict the oldest flows, but container-to-container flows last."""
-        old = [key for key, flow in self.flows.items() if now - flow.last > MAX_SINCE_S]
+        old = [key for key, flow in self.flows.items() if now - flow.last_seen_at > MAX_SINCE_S]
         if len(self.flows) - len(old) > MAX_PAIRS:
             old = nsmallest(len(self.flows) - MAX_PAIRS, self.flows, key=lambda key: self._value(key, now))
         for key in old:
@@ -63,13 +63,13 @@ class FlowHistory:
     def _value(self, key: PairKey, now: float) -> tuple[bool, bool, float]:
         flow = self.flows[key]
         is_inside = bool(flow.client["ContainerID"] and flow.server["ContainerID"])
-        return now - flow.last <= MAX_SINCE_S, is_inside, flow.last
+        return now - flow.last_seen_at <= MAX_SINCE_S, is_inside, flow.last_seen_at
 
     def reports(self, now: float, since_s: float, host: str, counted: Sequence[FlowReport]) -> Iterator[FlowReport]:
         """Yield the historical flows that no longer have a kernel counter. Their connection count is unknown."""
         listed = {pair_key(flow["From"], flow["To"], flow["Protocol"], flow["Port"]) for flow in counted}
         for key, flow in self.flows.items():
-            seconds_ago = max(0.0, now - flow.last)  # the clock may have been set back
+            seconds_ago = max(0.0, now - flow.last_seen_at)  # the clock may have been set back
             if key not in listed and seconds_ago <= since_s:
                 yield {
                     "From": flow.client,
@@ -92,12 +92,12 @@ def encode_history(flows: Iterable[HistoryEntry]) -> Iterator[str]:
     """Encode the history file line by line, so that other threads can run in between."""
     yield f"{FORMAT}\n"
     for flow in flows:
-        row = [*_texts(flow.client), *_texts(flow.server), flow.protocol, flow.port, round(flow.last)]
+        row = [*_texts(flow.client), *_texts(flow.server), flow.protocol, flow.port, round(flow.last_seen_at)]
         yield f"{json.dumps(row, separators=(',', ':'))}\n"
 
 
-def _texts(end: FlowEndReport) -> tuple[str, str, str, str]:
-    return end["Name"], end["Address"], end["NickName"], end["ContainerID"]
+def _texts(endpoint: FlowEndpointReport) -> tuple[str, str, str, str]:
+    return endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"]
 
 
 def decode_history(lines: Iterable[str]) -> Iterator[HistoryEntry]:
@@ -109,9 +109,9 @@ def decode_history(lines: Iterable[str]) -> Iterator[HistoryEntry]:
         row = json.loads(line)
         if not isinstance(row, list) or [type(value) for value in row] != [str] * 9 + [int] * 2:
             raise ValueError(f"invalid flow history: a line has unexpected fields: {line[:80]!r}")
-        yield HistoryEntry(_end(row[:4]), _end(row[4:8]), *row[8:])
+        yield HistoryEntry(_endpoint(row[:4]), _endpoint(row[4:8]), *row[8:])
 
 
-def _end(texts: Sequence[str]) -> FlowEndReport:
+def _endpoint(texts: Sequence[str]) -> FlowEndpointReport:
     name, address, nickname, container = texts
     return {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}

@@ -57,7 +57,7 @@ class HistoryFile:
     def merge(self, store: FlowStore) -> None:
         """Add the flows that `store` has counted since the last call to the flow history."""
         now = time.monotonic()
-        self._history.update((*store.past, *store.flows.values()), self._merged_at, time.time() - now)
+        self._history.update((*store.removed_flows, *store.flows.values()), self._merged_at, time.time() - now)
         self._history.forget(time.time())
         self._merged_at = now
 
@@ -75,7 +75,8 @@ class HistoryFile:
             return
         try:
             self._write(flows)
-            self._saved, self._error = flows, ""
+            self._saved = flows
+            self._error = ""
         except OSError as exc:
             if self._error != str(exc):
                 log.warning(

@@ -12,7 +12,7 @@ In a flow, the client and the server are indexes into the list "e". Unknown keys
 
 from collections.abc import Mapping, Sequence
 
-from weave.api.flows import FlowEndReport, FlowQuery, FlowReport, RequestCountReport
+from weave.api.flows import FlowEndpointReport, FlowQuery, FlowReport, RequestCountReport
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.wire import Plain, WireError, expect_bool, expect_int, expect_list, expect_str, pack
@@ -49,7 +49,7 @@ def decode_query(body: Mapping[str, object]) -> FlowQuery:
 
 
 def encode_flows(
-    flows: Sequence[FlowReport], why: str, requests: Sequence[RequestCountReport] = ()
+    flows: Sequence[FlowReport], reason: str, requests: Sequence[RequestCountReport] = ()
 ) -> Mapping[str, Plain]:
     """Encode as many of the latest flows as fit into one RPC reply."""
     counts: list[Plain] = [
@@ -58,11 +58,11 @@ def encode_flows(
     ]
     included = sorted(flows, key=lambda flow: flow["SecondsAgo"])[:MAX_FLOWS]
     while True:
-        ends: dict[tuple[str, ...], int] = {}
+        endpoints: dict[tuple[str, ...], int] = {}
         rows: list[Plain] = [
             [
-                _number(flow["From"], ends),
-                _number(flow["To"], ends),
+                _number(flow["From"], endpoints),
+                _number(flow["To"], endpoints),
                 flow["Protocol"],
                 flow["Port"],
                 flow["Connections"],
@@ -74,20 +74,23 @@ def encode_flows(
             for flow in included
         ]
         answer: Mapping[str, Plain] = {
-            "e": [list(end) for end in ends],
+            "e": [list(endpoint) for endpoint in endpoints],
             "f": rows,
             "r": counts,
             "n": len(flows) - len(included),
-            "w": why[:MAX_TEXT],
+            "w": reason[:MAX_TEXT],
         }
         if len(pack(answer)) <= MAX_BYTES:
             return answer
         included = included[: len(included) * 3 // 4]
 
 
-def _number(end: FlowEndReport, ends: dict[tuple[str, ...], int]) -> int:
-    row = tuple(text[:MAX_TEXT] for text in (end["Name"], end["Address"], end["NickName"], end["ContainerID"]))
-    return ends.setdefault(row, len(ends))
+def _number(endpoint: FlowEndpointReport, endpoints: dict[tuple[str, ...], int]) -> int:
+    row = tuple(
+        text[:MAX_TEXT]
+        for text in (endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"])
+    )
+    return endpoints.setdefault(row, len(endpoints))
 
 
 def decode_requests(body: Mapping[str, object], host: str) -> list[RequestCountReport]:
@@ -109,8 +112,8 @@ def decode_requests(body: Mapping[str, object], host: str) -> list[RequestCountR
 
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
     """Decode a host's flows, the count of omitted flows, and any warning; raise `WireError` if invalid."""
-    ends = [_end(row) for row in expect_list(body.get("e"), "ends", most=2 * MAX_FLOWS)]
-    flows = [_flow(row, ends, host) for row in expect_list(body.get("f"), "flows", most=MAX_FLOWS)]
+    endpoints = [_endpoint(row) for row in expect_list(body.get("e"), "ends", most=2 * MAX_FLOWS)]
+    flows = [_flow(row, endpoints, host) for row in expect_list(body.get("f"), "flows", most=MAX_FLOWS)]
     return flows, expect_int(body.get("n"), "a number of flows"), _text(body.get("w"))
 
 
@@ -121,19 +124,19 @@ def _text(value: object) -> str:
     return text
 
 
-def _end(value: object) -> FlowEndReport:
+def _endpoint(value: object) -> FlowEndpointReport:
     name, address, nickname, container = map(_text, expect_list(value, "an end", size=4))
     return {"Name": name, "Address": address, "NickName": nickname, "ContainerID": container}
 
 
-def _flow(value: object, ends: Sequence[FlowEndReport], host: str) -> FlowReport:
+def _flow(value: object, endpoints: Sequence[FlowEndpointReport], host: str) -> FlowReport:
     client, server, protocol, port, connections, count, tenths, denied, policy = expect_list(value, "a flow", size=9)
     numbers = [expect_int(number, "an endpoint index") for number in (client, server)]
-    if max(numbers) >= len(ends):
+    if max(numbers) >= len(endpoints):
         raise WireError("invalid flow: it refers to an endpoint missing from the reply's endpoint list")
     return {
-        "From": ends[numbers[0]],
-        "To": ends[numbers[1]],
+        "From": endpoints[numbers[0]],
+        "To": endpoints[numbers[1]],
         "Protocol": _text(protocol),
         "Port": expect_int(port, "a port", high=MAX_PORT),
         "Connections": expect_int(connections, "a number of connections"),

@@ -23,7 +23,7 @@ async def _flows(controller: Flows, call: ApiCall) -> ApiReply:
     return ApiReply(render_flows(report), report)
 
 
-_END = "An address, a subnet, a name, a service, NAMESPACE/POD, a host, or the beginning of a container's id."
+_ENDPOINT = "An address, a subnet, a name, a service, NAMESPACE/POD, a host, or the beginning of a container's id."
 
 
 def operations(controller: Flows) -> tuple[Operation, ...]:
@@ -37,8 +37,8 @@ def operations(controller: Flows) -> tuple[Operation, ...]:
             "flows, the latest first, as text or as JSON",
             subject="status",
             fields=(
-                Field("from", FieldShape.TEXT, f"Only these clients. {_END}", "web"),
-                Field("to", FieldShape.TEXT, f"Only these servers. {_END}", "10.32.0.0/16"),
+                Field("from", FieldShape.TEXT, f"Only these clients. {_ENDPOINT}", "web"),
+                Field("to", FieldShape.TEXT, f"Only these servers. {_ENDPOINT}", "10.32.0.0/16"),
                 Field("port", FieldShape.TEXT, "Only this port of the server.", "tcp/5432"),
                 Field("denied", FieldShape.FLAG, "Only what network policy denied.", example=True),
                 Field(

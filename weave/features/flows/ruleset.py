@@ -29,7 +29,8 @@ IDLE_TIMEOUT = "15m"
 """The idle timeout of a set element, long enough for the router to read the element first."""
 BYTES_TIMEOUT = "1d"
 """The timeout of `carried4` and `carried6`: the bytes of a long connection are counted for a day."""
-TCP, UDP = 6, 17
+TCP = 6
+UDP = 17
 PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 
 _ACCEPTED = f"meta l4proto {TCP} tcp flags & (syn | ack) == (syn | ack)"

@@ -7,7 +7,7 @@ can compute their increase. Times are monotonic; a reboot resets both that clock
 import json
 from array import array
 
-from weave.api.flows import FlowEndReport
+from weave.api.flows import FlowEndpointReport
 from weave.features.flows.aggregation import WIDTH, CountedFlow, FlowStore
 from weave.features.flows.endpoints import EndpointNames
 from weave.features.flows.ruleset import PROTOCOLS, SETS, read_key
@@ -17,27 +17,36 @@ FORMAT = 1
 
 def encode_store(store: FlowStore) -> str:
     """Return the flow store as JSON."""
-    ends: dict[tuple[str, ...], int] = {}
+    endpoints: dict[tuple[str, ...], int] = {}
 
-    def number(end: FlowEndReport) -> int:
-        return ends.setdefault((end["Name"], end["Address"], end["NickName"], end["ContainerID"]), len(ends))
+    def number(endpoint: FlowEndpointReport) -> int:
+        return endpoints.setdefault(
+            (endpoint["Name"], endpoint["Address"], endpoint["NickName"], endpoint["ContainerID"]), len(endpoints)
+        )
 
     flows = [
-        [flow.key.hex(), number(flow.client), number(flow.server), int(flow.is_served), flow.last, flow.slots.tolist()]
-        for flow in (*store.past, *store.flows.values())
+        [
+            flow.key.hex(),
+            number(flow.client),
+            number(flow.server),
+            int(flow.is_served),
+            flow.last_seen_at,
+            flow.minute_buckets.tolist(),
+        ]
+        for flow in (*store.removed_flows, *store.flows.values())
     ]
-    seen = {name: {key.hex(): total for key, total in totals.items()} for name, totals in store.seen.items()}
-    return json.dumps({"format": FORMAT, "seen": seen, "ends": list(ends), "flows": flows})
+    seen = {name: {key.hex(): total for key, total in totals.items()} for name, totals in store.last_totals.items()}
+    return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows})
 
 
-def decode_store(text: str, ends: EndpointNames) -> FlowStore:
+def decode_store(text: str, endpoints: EndpointNames) -> FlowStore:
     """Return the saved flow store; raise `ValueError` if the text is invalid."""
-    store = FlowStore(ends)
+    store = FlowStore(endpoints)
     try:
         document = json.loads(text)
         if document["format"] != FORMAT:
             raise ValueError(f"flow snapshot format {document['format']!r} is not supported")
-        known: list[FlowEndReport] = [
+        known: list[FlowEndpointReport] = [
             {"Name": str(name), "Address": str(address), "NickName": str(nickname), "ContainerID": str(container)}
             for name, address, nickname, container in document["ends"]
         ]
@@ -46,7 +55,7 @@ def decode_store(text: str, ends: EndpointNames) -> FlowStore:
             if read_key(key).protocol not in PROTOCOLS or len(slots) % WIDTH:
                 raise ValueError("invalid flow")
             if key in store.flows:
-                store.past.append(store.flows[key])
+                store.removed_flows.append(store.flows[key])
             store.flows[key] = CountedFlow(
                 known[client], known[server], key, bool(is_served), float(last), array("Q", slots)
             )

@@ -35,13 +35,13 @@ IPVS_DEVICE = "kube-ipvs0"
 """kube-proxy assigns every service address to this device. These addresses belong to services, not to the host."""
 
 
-class Hosts:
+class HostAddressController:
     """Keeps the addresses of all hosts up to date."""
 
     def __init__(
         self,
         mesh: MeshService,
-        me: PeerName,
+        local_peer: PeerName,
         bridge: str,
         *,
         targets: Sequence[str],
@@ -51,11 +51,17 @@ class Hosts:
         ring_owners: Callable[[], Collection[PeerName]],
         on_changed: Callable[[], None],
     ) -> None:
-        self._mesh, self._me, self._bridge, self._targets = mesh, me, bridge, targets
-        self._store, self._persister, self._synced = store, persister, synced
-        self._ring_owners, self._on_changed = ring_owners, on_changed
+        self._mesh = mesh
+        self._local_peer = local_peer
+        self._bridge = bridge
+        self._targets = targets
+        self._store = store
+        self._persister = persister
+        self._synced = synced
+        self._ring_owners = ring_owners
+        self._on_changed = on_changed
         self._directory = HostDirectory({})
-        self._own = self._read_addresses()
+        self._local_addresses = self._read_addresses()
         self._report: list[HostAddresses] = []
         self._is_complete = False
         self._started_at = trio.current_time()
@@ -82,7 +88,7 @@ class Hosts:
             recover=self._recover,
             warnings=self._warnings,
             tasks=(self._watch_kernel, self._publisher.run, self._merger.run, self._await_sync),
-            features={FEATURE: encode_addresses(self._own)},
+            features={FEATURE: encode_addresses(self._local_addresses)},
             peers_changed=lambda _reachable: self._merger.trigger(),
         )
 
@@ -95,9 +101,9 @@ class Hosts:
         return {name: host.nickname for name, host in self._directory.hosts.items()}
 
     def _warnings(self) -> list[FindingReport]:
-        if len(self._own) <= MAX_ADDRESSES:
+        if len(self._local_addresses) <= MAX_ADDRESSES:
             return []
-        return [codes.TOO_MANY_HOST_ADDRESSES.finding(count=len(self._own), limit=MAX_ADDRESSES)]
+        return [codes.TOO_MANY_HOST_ADDRESSES.finding(count=len(self._local_addresses), limit=MAX_ADDRESSES)]
 
     async def _recover(self) -> None:
         stored = {}
@@ -106,7 +112,8 @@ class Hosts:
                 stored[PeerName(key.decode())] = decode_host(row)
             except (WireError, UnicodeDecodeError) as exc:
                 log.warning("ignoring an invalid host in the state file", extra=fields(reason=exc))
-        self._directory, self._is_complete = HostDirectory(stored), bool(stored)
+        self._directory = HostDirectory(stored)
+        self._is_complete = bool(stored)
 
     async def _await_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -120,21 +127,22 @@ class Hosts:
         known = {peer.name for peer in peers}
         if self._directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
             rows += self._directory.keep_only(known.union(self._ring_owners()))
-        was_complete, self._is_complete = self._is_complete, self._is_complete or self._synced.is_set()
+        was_complete = self._is_complete
+        self._is_complete = self._is_complete or self._synced.is_set()
         if rows:
             self._persister.enqueue(rows)
         if rows or was_complete != self._is_complete or not self._report:
             self._report = [
-                HostAddresses(name, host.nickname, name == self._me, host.texts)
+                HostAddresses(name, host.nickname, name == self._local_peer, host.texts)
                 for name, host in sorted(self._directory.with_targets(self._targets).items())
             ]
             self._on_changed()
 
     async def _publish(self) -> None:
-        found = self._read_addresses()
-        if found != self._own:
-            self._own = found
-            self._mesh.set_feature(FEATURE, encode_addresses(found))
+        addresses = self._read_addresses()
+        if addresses != self._local_addresses:
+            self._local_addresses = addresses
+            self._mesh.set_feature(FEATURE, encode_addresses(addresses))
             self._merger.trigger_at(trio.current_time())
 
     async def _watch_kernel(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -144,13 +152,16 @@ class Hosts:
                 await trio.lowlevel.wait_readable(listener)
                 notifications = receive_notifications(listener)
                 if notifications is None or any(
-                    (address := read_address(one.body)) and self._is_relevant(address) for one in notifications
+                    (address := read_address(notification.body)) and self._is_relevant(address)
+                    for notification in notifications
                 ):
                     self._publisher.trigger()
 
     def _read_addresses(self) -> frozenset[IPAddress]:
         with Netlink() as netlink:
-            return frozenset(one.interface.ip for one in inspection.addresses(netlink) if self._is_relevant(one))
+            return frozenset(
+                address.interface.ip for address in inspection.addresses(netlink) if self._is_relevant(address)
+            )
 
     def _is_relevant(self, address: Address) -> bool:
         """Return whether to publish this host address. IPv6 link-local addresses count only on the bridge."""

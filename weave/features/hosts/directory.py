@@ -24,7 +24,7 @@ MAX_ADDRESSES = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class KnownHost:
     """The nickname and the addresses of one host."""
 
     nickname: str
@@ -38,17 +38,20 @@ class Host:
 
 def encode_addresses(addresses: Iterable[IPAddress]) -> list[Plain]:
     """Encode this host's addresses for its peer record: at most `MAX_ADDRESSES`, IPv4 first."""
-    return [one.packed for one in sorted(addresses, key=lambda one: (one.version, int(one)))[:MAX_ADDRESSES]]
+    return [
+        address.packed
+        for address in sorted(addresses, key=lambda address: (address.version, int(address)))[:MAX_ADDRESSES]
+    ]
 
 
 def _decode_addresses(items: Iterable[object]) -> frozenset[IPAddress]:
     """Decode packed or textual addresses, and skip invalid items."""
-    found = set()
-    for item in items:
+    addresses = set()
+    for encoded in items:
         with suppress(ValueError):
-            if isinstance(item, bytes | str):
-                found.add(ip_address(item))
-    return frozenset(found)
+            if isinstance(encoded, bytes | str):
+                addresses.add(ip_address(encoded))
+    return frozenset(addresses)
 
 
 def _without_port(target: str) -> str:
@@ -56,16 +59,18 @@ def _without_port(target: str) -> str:
     return target.partition(":")[0] if target.count(":") == 1 else target.partition("]")[0].removeprefix("[")
 
 
-def decode_host(row: bytes) -> Host:
+def decode_host(row: bytes) -> KnownHost:
     """Decode a host's nickname and addresses from a row of the state file; raise `WireError` if the row is invalid."""
     body = expect_map(unpack(row), "a host")
-    return Host(expect_str(body.get("n"), "a nickname"), _decode_addresses(expect_list(body.get("a"), "addresses")))
+    return KnownHost(
+        expect_str(body.get("n"), "a nickname"), _decode_addresses(expect_list(body.get("a"), "addresses"))
+    )
 
 
 class HostDirectory:
     """Merges the peer records of the mesh with the stored hosts."""
 
-    def __init__(self, stored: Mapping[PeerName, Host]) -> None:
+    def __init__(self, stored: Mapping[PeerName, KnownHost]) -> None:
         self.hosts = dict(stored)
         self._records: dict[PeerName, object] = {}
         """The fields of each peer record that were last decoded."""
@@ -80,7 +85,7 @@ class HostDirectory:
                 continue
             self._records[peer.name] = record
             items = listed[:MAX_ADDRESSES] if isinstance(listed, list | tuple) else ()
-            host = Host(peer.nickname, _decode_addresses([*peer.addresses, *items]))
+            host = KnownHost(peer.nickname, _decode_addresses([*peer.addresses, *items]))
             if self.hosts.get(peer.name) != host:
                 self.hosts[peer.name] = host
                 rows.append(
@@ -88,18 +93,18 @@ class HostDirectory:
                 )
         return rows
 
-    def with_targets(self, targets: Iterable[str]) -> Mapping[str, Host]:
+    def with_targets(self, targets: Iterable[str]) -> Mapping[str, KnownHost]:
         """Return the known hosts by peer name.
 
         `targets` are the addresses that this router tries to connect to. Until a second host is known, each IP in
         `targets` is also listed as a host.
         """
-        found: dict[str, Host] = {str(name): host for name, host in self.hosts.items()}
-        if len(found) > 1:
-            return found
+        by_name: dict[str, KnownHost] = {str(name): host for name, host in self.hosts.items()}
+        if len(by_name) > 1:
+            return by_name
         listed = _decode_addresses(map(_without_port, targets))
-        unknown = listed.difference(*(host.addresses for host in found.values()))
-        return found | {str(address): Host(str(address), frozenset([address])) for address in unknown}
+        unknown = listed.difference(*(host.addresses for host in by_name.values()))
+        return by_name | {str(address): KnownHost(str(address), frozenset([address])) for address in unknown}
 
     def keep_only(self, peers: Collection[PeerName]) -> list[Change]:
         """Forget the hosts that are not in `peers`; return the database rows to delete."""

@@ -16,15 +16,15 @@ from store import Store
 from store.changes import Delete, Put
 from weave.addresses import IPAddress
 from weave.api import codes
-from weave.api.control import ExtraAttachment
+from weave.api.control import SecondaryAttachment
 from weave.api.errors import Conflict
 from weave.api.legacy_text import read_errors
 from weave.clock import sleep_about
 from weave.cni.chain import Values, input_for
-from weave.cni.errors import CniError, Code
-from weave.cni.extra import ExtraInterface, read_extra
+from weave.cni.errors import CniError, ErrorCode
+from weave.cni.extra import SecondaryInterface, read_secondary_interface
 from weave.cni.reading import decode, invalid
-from weave.cni.request import Request, Verb, read_call
+from weave.cni.request import RawCniRequest, Verb, read_call
 from weave.cni.result import result_value
 from weave.cni.versions import OLDEST, supports_check
 from weave.controllers.cni.delegation import run_plugin
@@ -34,7 +34,14 @@ from weave.controllers.containers.leases import namespace_at
 from weave.controllers.containers.records import ContainerLocks
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
-from weave.features.networks.records import TABLE, ExtraRecord, Place, decode_record, encode_record, record_key
+from weave.features.networks.records import (
+    TABLE,
+    AttachTarget,
+    SecondaryRecord,
+    decode_record,
+    encode_record,
+    record_key,
+)
 from weave.hooks import AsyncHook
 from weave.logs import fields
 from weave.net.containers.secondary_links import SecondaryLinks
@@ -69,7 +76,7 @@ class SecondaryInterfaces:
 
         The plugins in `builtin` run in-process. All other plugins run in `mount_namespace`, if it is set.
         """
-        self.on_attached = AsyncHook[[ExtraRecord]]()
+        self.on_attached = AsyncHook[[SecondaryRecord]]()
         """Called after `weave attach --plugin` has created an interface."""
         self._store = store
         self._builtin = builtin
@@ -77,11 +84,11 @@ class SecondaryInterfaces:
         self._socket = socket
         self._links = links
         self._mount_namespace = mount_namespace
-        self._records: dict[tuple[str, str], ExtraRecord] = {}
+        self._records: dict[tuple[str, str], SecondaryRecord] = {}
         """The records by container and interface, in creation order."""
         self._locks = ContainerLocks()
         self._plugin_slots = trio.Semaphore(MAX_PLUGINS)
-        self._stuck: dict[tuple[str, str], str] = {}
+        self._delete_errors: dict[tuple[str, str], str] = {}
         """The error of each interface that could not be deleted."""
         self._dead_since: dict[tuple[str, str], float] = {}
 
@@ -92,49 +99,49 @@ class SecondaryInterfaces:
             name="interfaces of other networks",
             recover=self.recover,
             tasks=(self.sweep,),
-            warnings=read_errors(codes.INTERFACE_NOT_REMOVED, self._stuck.values),
+            warnings=read_errors(codes.INTERFACE_NOT_REMOVED, self._delete_errors.values),
         )
 
     async def recover(self) -> None:
         """Load the stored records of the secondary interfaces after a router restart."""
-        found = [decode_record(value) for value in (await self._store.read(TABLE)).values()]
-        self._records = {record.key: record for record in sorted(found, key=lambda record: record.number)}
+        records = [decode_record(value) for value in (await self._store.read(TABLE)).values()]
+        self._records = {record.key: record for record in sorted(records, key=lambda record: record.sequence)}
 
-    def records(self) -> list[ExtraRecord]:
+    def records(self) -> list[SecondaryRecord]:
         """Return all secondary interfaces in creation order, including those whose CNI ADD or DEL has not completed."""
         return list(self._records.values())
 
-    def attachments(self) -> list[ExtraAttachment]:
+    def attachments(self) -> list[SecondaryAttachment]:
         """Return the API representation of all secondary interfaces."""
         return [record.attachment for record in self.records()]
 
     # -- ADD ------------------------------------------------------------------------------------------------------
 
-    async def attach(self, container: str, netns: Path, description: bytes) -> ExtraAttachment:
+    async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryAttachment:
         """Create a secondary interface in a container, from the JSON description in an API request."""
-        [made] = await self.add(Place(container, str(netns)), [read_extra(decode(description))])
+        [made] = await self.add(AttachTarget(container, str(netns)), [read_secondary_interface(decode(description))])
         async with rollback_on_error() as undo:
-            undo.push_async_callback(self.remove, container, owner="", interface=made.extra.interface)
+            undo.push_async_callback(self.remove, container, owner="", interface=made.request.interface)
             await self.on_attached(made)
         return made.attachment
 
-    async def add(self, place: Place, desired: Sequence[ExtraInterface]) -> list[ExtraRecord]:
+    async def add(self, target: AttachTarget, desired: Sequence[SecondaryInterface]) -> list[SecondaryRecord]:
         """Create interfaces in order. If one fails, roll back the earlier interfaces in reverse order."""
-        async with self._locks.hold(place.container), rollback_on_error() as undo:
+        async with self._locks.hold(target.container), rollback_on_error() as undo:
             made = []
             for extra in desired:
-                before = self._records.get((place.container, extra.interface))
+                before = self._records.get((target.container, extra.interface))
                 if before is not None and before.is_dead:  # the container has started again
                     await self._remove(before)
                 elif before is not None:
                     raise Conflict(
-                        f"{extra.interface} of container {short_id(place.container)} exists already; "
+                        f"{extra.interface} of container {short_id(target.container)} exists already; "
                         "detach it first, or choose another interface name"
                     )
-                record = ExtraRecord(place, extra, _checked_namespace(place.netns), self._next_number())
-                if await self._links.exists(Path(place.netns), extra.interface):  # a rollback would delete it
+                record = SecondaryRecord(target, extra, _checked_namespace(target.netns), self._next_number())
+                if await self._links.exists(Path(target.netns), extra.interface):  # a rollback would delete it
                     raise Conflict(
-                        f"container {short_id(place.container)} already has an interface "
+                        f"container {short_id(target.container)} already has an interface "
                         f"{extra.interface}; choose another interface name"
                     )
                 undo.push_async_callback(self._delete_leftover, record)
@@ -142,8 +149,8 @@ class SecondaryInterfaces:
                 made.append(await self._add_one(record))
             return made
 
-    async def _add_one(self, record: ExtraRecord) -> ExtraRecord:
-        extra = record.extra
+    async def _add_one(self, record: SecondaryRecord) -> SecondaryRecord:
+        extra = record.request
         await self._save(record)
         result: Values | None = None
         for plugin in extra.chain.plugins:
@@ -152,11 +159,11 @@ class SecondaryInterfaces:
         await self._save(record)
         _check_mac(record)
         if extra.gateways:
-            await self._use_gateways(Path(record.place.netns), extra.interface, extra.gateways)
+            await self._use_gateways(Path(record.target.netns), extra.interface, extra.gateways)
         log.info(
             "created a secondary interface",
             extra=fields(
-                container=record.place.container,
+                container=record.target.container,
                 interface=extra.interface,
                 network=extra.network,
                 addresses=",".join(record.addresses),
@@ -166,35 +173,35 @@ class SecondaryInterfaces:
 
     # -- later requests -------------------------------------------------------------------------------------------
 
-    async def remove(self, container: str, *, owner: str, interface: str | None = None) -> list[ExtraRecord]:
+    async def remove(self, container: str, *, owner: str, interface: str | None = None) -> list[SecondaryRecord]:
         """Delete one interface, or all interfaces of one CNI request, newest first. Return the deleted records.
 
         If a deletion fails, the remaining interfaces are still deleted, and the first error is raised.
         """
         async with self._locks.hold(container):
-            found = [
+            records = [
                 record
                 for record in reversed(self._records.values())
-                if (record.place.container, record.place.owner) == (container, owner)
-                and interface in (None, record.extra.interface)
+                if (record.target.container, record.target.owner) == (container, owner)
+                and interface in (None, record.request.interface)
             ]
             failures: list[WeaveError] = []
-            for record in found:
+            for record in records:
                 try:
                     await self._remove(record)
                 except WeaveError as exc:
                     failures.append(exc)
             if failures:
                 raise failures[0]
-            return found
+            return records
 
     async def check(self, container: str, owner: str) -> None:
         """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin's check fails."""
         for record in self.records():
-            chain = record.extra.chain
+            chain = record.request.chain
             if (
-                (record.place.container, record.place.owner) == (container, owner)
-                and chain.is_checked
+                (record.target.container, record.target.owner) == (container, owner)
+                and chain.allows_check
                 and supports_check(chain.version or OLDEST)
             ):
                 for plugin in chain.plugins:
@@ -208,22 +215,22 @@ class SecondaryInterfaces:
             for record in self._expired(trio.current_time()):
                 try:
                     await self.remove(
-                        record.place.container, owner=record.place.owner, interface=record.extra.interface
+                        record.target.container, owner=record.target.owner, interface=record.request.interface
                     )
                 except WeaveError as exc:
                     log.warning(
                         "cannot delete a secondary interface of a container that has exited; retrying",
-                        extra=fields(container=record.place.container, reason=exc),
+                        extra=fields(container=record.target.container, reason=exc),
                     )
 
-    def _expired(self, now: float) -> list[ExtraRecord]:
+    def _expired(self, now: float) -> list[SecondaryRecord]:
         dead = [record for record in self._records.values() if record.is_dead]
         self._dead_since = {record.key: self._dead_since.get(record.key, now) for record in dead}
         return [record for record in reversed(dead) if now - self._dead_since[record.key] >= GRACE_S]
 
     # -- one record -----------------------------------------------------------------------------------------------
 
-    async def _remove(self, record: ExtraRecord) -> None:
+    async def _remove(self, record: SecondaryRecord) -> None:
         """Delete a secondary interface: call CNI DEL on its plugins in reverse order, then delete its stored record.
 
         If DEL fails, the record is kept for a retry, unless ADD never succeeded: with an invalid configuration, DEL
@@ -233,57 +240,58 @@ class SecondaryInterfaces:
             return
         record = self._records[record.key]
         failures: list[WeaveError] = []
-        for plugin in reversed(record.extra.chain.plugins):
+        for plugin in reversed(record.request.chain.plugins):
             try:
                 await self._call(Verb.DEL, record, plugin, record.result)
             except WeaveError as exc:
                 failures.append(exc)
         if failures and record.result is not None:
-            name = record.attachment.pod or short_id(record.place.container)
-            self._stuck[record.key] = f"cannot remove an interface of container {name}: {failures[0]}"
+            name = record.attachment.pod or short_id(record.target.container)
+            self._delete_errors[record.key] = f"cannot remove an interface of container {name}: {failures[0]}"
             raise failures[0]
         if failures:
             log.warning(
                 "cannot roll back a secondary interface whose creation failed",
-                extra=fields(container=record.place.container, interface=record.extra.interface, reason=failures[0]),
+                extra=fields(container=record.target.container, interface=record.request.interface, reason=failures[0]),
             )
         await self._store.commit([Delete(TABLE, record_key(record))])
         self._records.pop(record.key, None)
-        self._stuck.pop(record.key, None)
+        self._delete_errors.pop(record.key, None)
 
-    async def _delete_leftover(self, record: ExtraRecord) -> None:
+    async def _delete_leftover(self, record: SecondaryRecord) -> None:
         """Delete the interface that a failed CNI ADD left behind, if the plugin's DEL did not delete it."""
-        if not record.is_dead and not any(plugin["type"] in MOVE_DEVICES for plugin in record.extra.chain.plugins):
-            await self._links.delete(Path(record.place.netns), record.extra.interface)
+        if not record.is_dead and not any(plugin["type"] in MOVE_DEVICES for plugin in record.request.chain.plugins):
+            await self._links.delete(Path(record.target.netns), record.request.interface)
 
-    async def _save(self, record: ExtraRecord) -> None:
+    async def _save(self, record: SecondaryRecord) -> None:
         await self._store.commit([Put(TABLE, record_key(record), encode_record(record))])
         self._records[record.key] = record
 
     def _next_number(self) -> int:
-        return max((record.number for record in self._records.values()), default=0) + 1
+        return max((record.sequence for record in self._records.values()), default=0) + 1
 
-    async def _call(self, verb: Verb, record: ExtraRecord, plugin: Values, previous: Values | None) -> Values:
+    async def _call(self, verb: Verb, record: SecondaryRecord, plugin: Values, previous: Values | None) -> Values:
         """Invoke one CNI plugin. Prefix any error message with the interface name and the network name."""
-        extra, place = record.extra, record.place
+        extra = record.request
+        target = record.target
         stdin = input_for(extra.chain, plugin, extra.capabilities, extra.args, previous)
         environment = {
             "CNI_COMMAND": verb.value,
-            "CNI_CONTAINERID": place.container,
+            "CNI_CONTAINERID": target.container,
             "CNI_IFNAME": extra.interface,
-            "CNI_NETNS": "" if verb is Verb.DEL and record.is_dead else place.netns,
-            "CNI_PATH": ":".join(place.path),
-            "CNI_ARGS": extra.cni_args(place.args),
+            "CNI_NETNS": "" if verb is Verb.DEL and record.is_dead else target.netns,
+            "CNI_PATH": ":".join(target.path),
+            "CNI_ARGS": extra.cni_args(target.args),
         }
         kind = str(plugin["type"])
         try:
             if kind in self._builtin:
-                return await _call_in_process(self._builtin[kind], Request(environment, stdin))
+                return await _call_in_process(self._builtin[kind], RawCniRequest(environment, stdin))
             async with self._plugin_slots:
                 return (
                     await run_plugin(
                         kind,
-                        place.path,
+                        target.path,
                         {**environment, "WEAVE_SOCKET": str(self._socket)},
                         stdin,
                         self._mount_namespace,
@@ -294,31 +302,34 @@ class SecondaryInterfaces:
             raise CniError(error.code, f"{extra.interface} in network {extra.network}: {error}", error.details) from exc
 
 
-def _check_mac(record: ExtraRecord) -> None:
+def _check_mac(record: SecondaryRecord) -> None:
     """Raise `CniError` if the plugins ignored the requested MAC. For a pod, log a warning instead."""
-    requested, actual = record.extra.mac or record.extra.capabilities.get("mac"), record.attachment.mac
+    requested = record.request.mac or record.request.capabilities.get("mac")
+    actual = record.attachment.mac
     if not requested or not actual or requested == actual.lower():
         return
     message = (
-        f"the plugins of network {record.extra.network} gave {record.extra.interface} the MAC {actual} instead "
+        f"the plugins of network {record.request.network} gave {record.request.interface} the MAC {actual} instead "
         f"of {requested}; append the plugin tuning to the configuration, or request no MAC"
     )
-    if not record.place.owner:
+    if not record.target.owner:
         raise invalid(message)
-    log.warning("%s", message, extra=fields(container=record.place.container))
+    log.warning("%s", message, extra=fields(container=record.target.container))
 
 
 def _checked_namespace(path: str) -> str:
     """Return an identifier of the network namespace at `path`; raise `CniError` if it is missing or the host's."""
-    found = namespace_at(path)
-    if not found:
-        raise CniError(Code.UNKNOWN_CONTAINER, f"there is no network namespace at {path}; is the container running?")
-    if found == namespace_at(HOST_NAMESPACE):
+    identifier = namespace_at(path)
+    if not identifier:
+        raise CniError(
+            ErrorCode.UNKNOWN_CONTAINER, f"there is no network namespace at {path}; is the container running?"
+        )
+    if identifier == namespace_at(HOST_NAMESPACE):
         raise invalid(f"{path} is the host's own network namespace, not a container's")
-    return found
+    return identifier
 
 
-async def _call_in_process(plugin: Plugin, request: Request) -> Mapping[str, object]:
+async def _call_in_process(plugin: Plugin, request: RawCniRequest) -> Mapping[str, object]:
     call = read_call(request)
     match call.verb:
         case Verb.ADD:

@@ -10,15 +10,15 @@ from dataclasses import replace
 
 from weave.cni.reading import Fields, decode
 from weave.cni.request import CniCall, read_call
-from weave.cni.result import Result, read_result
+from weave.cni.result import CniResult, read_result
 from weave.cni.selections import MAIN_INTERFACE
-from weave.controllers.cni.net import raise_together
+from weave.controllers.cni.net import raise_combined
 from weave.controllers.cni.server import Plugin
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
 from weave.features.networks.controller import SecondaryInterfaces
 from weave.features.networks.pods import PodInterfaces
-from weave.features.networks.records import PLUGIN_DIRECTORIES, Place
+from weave.features.networks.records import PLUGIN_DIRECTORIES, AttachTarget
 
 
 class PodPlugin:
@@ -30,7 +30,7 @@ class PodPlugin:
         self._secondary_interfaces = secondary_interfaces
         self._pods = pods
 
-    async def add(self, call: CniCall) -> Result:
+    async def add(self, call: CniCall) -> CniResult:
         """Run CNI ADD for all interfaces and return the primary interface's result. Roll back on failure."""
         selection = await self._pods.selected(call.args)
         if call.interface == MAIN_INTERFACE:  # Multus also calls this plugin for secondary interfaces
@@ -39,12 +39,12 @@ class PodPlugin:
         if not selected:
             return await self._weave.add(call)
         if selected[0].interface == call.interface:  # another default network replaces weave
-            made = await self._secondary_interfaces.add(_place(call), selected)
+            made = await self._secondary_interfaces.add(_attach_target(call), selected)
             return read_result(Fields(made[0].result or {}))
         async with rollback_on_error() as undo:
             result = await self._weave.add(call)
             undo.push_async_callback(self._weave.delete, call)
-            await self._secondary_interfaces.add(_place(call), selected)
+            await self._secondary_interfaces.add(_attach_target(call), selected)
         return result
 
     async def delete(self, call: CniCall) -> None:
@@ -64,26 +64,26 @@ class PodPlugin:
             await self._weave.check(call)
         await self._secondary_interfaces.check(call.container, call.interface)
 
-    async def collect(self, call: CniCall) -> None:
+    async def garbage_collect(self, call: CniCall) -> None:
         """Run CNI GC: delete the interfaces of all attachments that the runtime no longer lists as valid."""
-        valid = call.conf.valid
+        valid = call.conf.valid_attachments
         if valid is None:
-            return await self._weave.collect(call)  # which rejects the request
+            return await self._weave.garbage_collect(call)  # which rejects the request
         failures = []
         records = [
-            record for record in self._secondary_interfaces.records() if record.place.owner_network == call.conf.name
+            record for record in self._secondary_interfaces.records() if record.target.owner_network == call.conf.name
         ]
-        for container, owner in sorted({(record.place.container, record.place.owner) for record in records} - valid):
+        for container, owner in sorted({(record.target.container, record.target.owner) for record in records} - valid):
             try:
                 await self._secondary_interfaces.remove(container, owner=owner)
             except WeaveError as exc:
                 failures.append(str(exc))
         kept = frozenset(record.key for record in self._secondary_interfaces.records())
         try:
-            await self._weave.collect(replace(call, conf=replace(call.conf, valid=valid | kept)))
+            await self._weave.garbage_collect(replace(call, conf=replace(call.conf, valid_attachments=valid | kept)))
         except WeaveError as exc:
             failures.append(str(exc))
-        return raise_together(failures)
+        return raise_combined(failures)
 
     async def status(self, call: CniCall) -> None:
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""
@@ -100,7 +100,8 @@ def _with_keys(call: CniCall, keys: Mapping[str, object]) -> CniCall:
     """
     if not keys:
         return call
-    conf, more = decode(call.request.stdin), Fields(keys)
+    conf = decode(call.request.stdin)
+    more = Fields(keys)
     merged: dict[str, object] = {
         **conf.values,
         "ipam": {**conf.fields("ipam").values, **more.fields("ipam").values},
@@ -111,15 +112,15 @@ def _with_keys(call: CniCall, keys: Mapping[str, object]) -> CniCall:
         args = conf.fields("args").fields("cni")
         merged["args"] = {
             **conf.fields("args").values,
-            "cni": {**args.values, "labels": [item.values for item in (*labels, *args.objects("labels"))]},
+            "cni": {**args.values, "labels": [label.values for label in (*labels, *args.objects("labels"))]},
         }
     return read_call(replace(call.request, stdin=json.dumps(merged).encode()))
 
 
-def _place(call: CniCall) -> Place:
+def _attach_target(call: CniCall) -> AttachTarget:
     """Return the container and CNI parameters for secondary interfaces, with `IgnoreUnknown` set in `CNI_ARGS`."""
     args = call.request.environment.get("CNI_ARGS", "")
-    return Place(
+    return AttachTarget(
         call.container,
         call.netns,
         call.interface,

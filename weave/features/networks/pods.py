@@ -18,8 +18,8 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.cni.errors import CniError, Code
-from weave.cni.extra import ExtraInterface, read_extra
+from weave.cni.errors import CniError, ErrorCode
+from weave.cni.extra import SecondaryInterface, read_secondary_interface
 from weave.cni.reading import Fields, decode, invalid
 from weave.controllers.component import Component
 from weave.errors import LocalError
@@ -42,7 +42,7 @@ class PodSelection:
     """The networks that one pod selects with its annotations."""
 
     uid: str
-    interfaces: tuple[ExtraInterface, ...] = ()
+    interfaces: tuple[SecondaryInterface, ...] = ()
     overrides: Mapping[str, object] = field(default_factory=dict, hash=False)
     """The CNI configuration overrides for the weave interface."""
     problem: str = ""
@@ -114,8 +114,8 @@ class PodInterfaces:
             self._listed = set()
         items = top.objects("changed", MAX_PODS)
         if self._on_labels_changed is None:
-            items = [item.without("labels") for item in items]
-        changed = {item.text("pod"): (_read_selection(item), item) for item in items}
+            items = [document.without("labels") for document in items]
+        changed = {document.text("pod"): (_read_selection(document), document) for document in items}
         self._listed |= changed.keys()
         unlisted = {*self._pods, *self._labels} - self._listed if top.flag("ends") else ()
         gone = {*top.texts("gone"), *unlisted}
@@ -123,7 +123,7 @@ class PodInterfaces:
         selections = {pod: selection for pod, (selection, _) in changed.items()}
         self._update_labels(selections, gone)
         await self._store_changes(
-            {pod: item for pod, (selection, item) in changed.items() if selection != self._pods.get(pod)},
+            {pod: document for pod, (selection, document) in changed.items() if selection != self._pods.get(pod)},
             gone,
             is_used=is_used,
         )
@@ -137,20 +137,20 @@ class PodInterfaces:
         self._changed = trio.Event()
         return self._is_complete
 
-    def _update_labels(self, changed: Mapping[str, PodSelection], gone: set[str]) -> None:
+    def _update_labels(self, changed: Mapping[str, PodSelection], deleted: set[str]) -> None:
         if self._on_labels_changed is None:
             return
         merged = self._labels | {pod: (selection.uid, selection.labels) for pod, selection in changed.items()}
-        labels = {pod: value for pod, value in merged.items() if pod not in gone}
+        labels = {pod: value for pod, value in merged.items() if pod not in deleted}
         if labels != self._labels:
             self._labels = labels
             self._on_labels_changed()
 
-    async def _store_changes(self, changed: Mapping[str, Fields], gone: set[str], *, is_used: bool) -> None:
+    async def _store_changes(self, changed: Mapping[str, Fields], deleted: set[str], *, is_used: bool) -> None:
         rows: list[Change] = [
-            Put(TABLE, pod.encode(), json.dumps(item.values).encode()) for pod, item in sorted(changed.items())
+            Put(TABLE, pod.encode(), json.dumps(document.values).encode()) for pod, document in sorted(changed.items())
         ]
-        rows += [Delete(TABLE, pod.encode()) for pod in sorted(gone)]
+        rows += [Delete(TABLE, pod.encode()) for pod in sorted(deleted)]
         if is_used != self._is_used:
             rows.append(Put(TABLE, USED, b"") if is_used else Delete(TABLE, USED))
         if rows:
@@ -174,7 +174,7 @@ class PodInterfaces:
         selection = self._known(pod, uid)
         if selection is None and self._needs_report and not self._is_static(pod, uid):
             raise CniError(
-                Code.TRY_AGAIN,
+                ErrorCode.TRY_AGAIN,
                 f"the node's agent has not reported the networks of pod {pod} yet; check "
                 "that the `agent` container of weave-net is running and can reach the API server",
             )
@@ -212,12 +212,12 @@ class PodInterfaces:
         return "-" not in uid if uid else pod.endswith(f"-{self._node}")
 
 
-def _read_selection(item: Fields) -> PodSelection:
-    interfaces = tuple(read_extra(each) for each in item.objects("interfaces"))
+def _read_selection(document: Fields) -> PodSelection:
+    interfaces = tuple(read_secondary_interface(interface) for interface in document.objects("interfaces"))
     return PodSelection(
-        item.text("uid"),
+        document.text("uid"),
         interfaces,
-        item.fields("own").values,
-        item.text("problem"),
-        read_pod_labels(item.values.get("labels")),
+        document.fields("own").values,
+        document.text("problem"),
+        read_pod_labels(document.values.get("labels")),
     )

@@ -4,8 +4,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from weave.api.control import ExtraAttachment
-from weave.cni.extra import ExtraInterface, addresses_in, read_extra
+from weave.api.control import SecondaryAttachment
+from weave.cni.extra import SecondaryInterface, addresses_in, read_secondary_interface
 from weave.cni.reading import Fields, decode
 from weave.cni.request import parse_args
 from weave.controllers.containers.leases import namespace_at
@@ -18,7 +18,7 @@ PLUGIN_DIRECTORIES = ("/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class AttachTarget:
     """The container of a secondary interface, and the CNI request that created the interface."""
 
     container: str
@@ -33,14 +33,14 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class ExtraRecord:
+class SecondaryRecord:
     """One secondary interface."""
 
-    place: Place
-    extra: ExtraInterface
+    target: AttachTarget
+    request: SecondaryInterface
     namespace: str
     """The device and inode of the network namespace, which identify it even if its path is reused."""
-    number: int
+    sequence: int
     """The creation sequence number. Interfaces are deleted in reverse order of creation."""
     result: Mapping[str, object] | None = field(default=None, hash=False)
     """The CNI result of the last plugin; None until all plugins have succeeded."""
@@ -48,12 +48,12 @@ class ExtraRecord:
     @property
     def key(self) -> tuple[str, str]:
         """Return the container id and the interface name, which together identify the record on this host."""
-        return self.place.container, self.extra.interface
+        return self.target.container, self.request.interface
 
     @property
     def is_dead(self) -> bool:
         """Return whether the interface's network namespace no longer exists."""
-        return namespace_at(self.place.netns) != self.namespace
+        return namespace_at(self.target.netns) != self.namespace
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -61,54 +61,55 @@ class ExtraRecord:
         return self.attachment.addresses
 
     @property
-    def attachment(self) -> ExtraAttachment:
+    def attachment(self) -> SecondaryAttachment:
         """Return the description of the interface for API clients."""
-        addresses, mac = addresses_in(self.result or {}, self.extra.interface)
-        args = parse_args(self.place.args)
-        namespace, pod = args.get("K8S_POD_NAMESPACE"), args.get("K8S_POD_NAME")
-        return ExtraAttachment(
-            self.place.container,
-            self.extra.interface,
-            self.extra.network,
+        addresses, mac = addresses_in(self.result or {}, self.request.interface)
+        args = parse_args(self.target.args)
+        namespace = args.get("K8S_POD_NAMESPACE")
+        pod = args.get("K8S_POD_NAME")
+        return SecondaryAttachment(
+            self.target.container,
+            self.request.interface,
+            self.request.network,
             mac,
             addresses,
             f"{namespace}/{pod}" if namespace and pod else "",
         )
 
-    def with_result(self, result: Mapping[str, object]) -> "ExtraRecord":
+    def with_result(self, result: Mapping[str, object]) -> "SecondaryRecord":
         """Return a copy of the record that includes the CNI result of the last plugin in the chain."""
         return replace(self, result=result)
 
 
-def record_key(record: ExtraRecord) -> bytes:
+def record_key(record: SecondaryRecord) -> bytes:
     """Return the key under which the state file stores a secondary interface."""
     return "\0".join(record.key).encode()
 
 
-def encode_record(record: ExtraRecord) -> bytes:
+def encode_record(record: SecondaryRecord) -> bytes:
     """Encode a secondary interface as a row of the state file."""
-    place = record.place
+    target = record.target
     return json.dumps(
         {
-            "container": place.container,
-            "netns": place.netns,
-            "owner": place.owner,
-            "owner_network": place.owner_network,
-            "path": place.path,
-            "args": place.args,
+            "container": target.container,
+            "netns": target.netns,
+            "owner": target.owner,
+            "owner_network": target.owner_network,
+            "path": target.path,
+            "args": target.args,
             "namespace": record.namespace,
-            "number": record.number,
-            "extra": record.extra.value,
+            "number": record.sequence,
+            "extra": record.request.value,
             "result": record.result,
         }
     ).encode()
 
 
-def decode_record(row: bytes) -> ExtraRecord:
+def decode_record(row: bytes) -> SecondaryRecord:
     """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
     try:
         top = decode(row)
-        place = Place(
+        target = AttachTarget(
             top.text("container"),
             top.text("netns"),
             top.text("owner"),
@@ -116,9 +117,9 @@ def decode_record(row: bytes) -> ExtraRecord:
             top.texts("path"),
             top.text("args"),
         )
-        return ExtraRecord(
-            place,
-            read_extra(Fields(top.fields("extra").values)),
+        return SecondaryRecord(
+            target,
+            read_secondary_interface(Fields(top.fields("extra").values)),
             top.text("namespace"),
             top.number("number", MAX_NUMBER) or 0,
             top.fields("result").values if top.has("result") else None,

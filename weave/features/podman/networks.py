@@ -21,15 +21,15 @@ Subnets = Mapping[str, tuple[IPNetwork, ...]]
 
 def networks_in_use(attachments: Iterable[ContainerAttachment], default_subnets: Sequence[IPNetwork]) -> Subnets:
     """Return the dedicated subnets of each Podman network that these container attachments use, by network name."""
-    found: dict[str, set[IPNetwork]] = {}
+    subnets: dict[str, set[IPNetwork]] = {}
     for attachment in attachments:
         if attachment.network is not None and attachment.network.startswith(NETWORK_PREFIX):
-            found.setdefault(attachment.network.removeprefix(NETWORK_PREFIX), set()).update(
+            subnets.setdefault(attachment.network.removeprefix(NETWORK_PREFIX), set()).update(
                 address.network
                 for address in attachment.addresses
                 if not any(is_within(default, address.network) for default in default_subnets)
             )
-    return {name: tuple(sorted(subnets, key=str)) for name, subnets in found.items()}
+    return {name: tuple(sorted(subnets, key=str)) for name, subnets in subnets.items()}
 
 
 class PodmanNetworks:
@@ -58,7 +58,7 @@ class PodmanNetworks:
 
     async def _reconcile(self) -> None:
         announced = {
-            item.mac for item in self._endpoint_publisher.local()
+            endpoint.mac for endpoint in self._endpoint_publisher.local()
         }  # a detach withdraws first, and deletes last
-        attached = (item for item in self._containers.attachments() if item.mac in announced)
+        attached = (attachment for attachment in self._containers.attachments() if attachment.mac in announced)
         await self._publish(networks_in_use(attached, self._default_subnets))

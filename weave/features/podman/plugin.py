@@ -12,7 +12,7 @@ from weave.cni import netavark
 from weave.cni.netconf import NetConf
 from weave.cni.plan import CniSettings, qualified
 from weave.cni.reading import Fields, decode
-from weave.cni.request import CniCall, Request, Verb, read_variables
+from weave.cni.request import CniCall, RawCniRequest, Verb, read_variables
 from weave.controllers.cni.server import Plugin
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.rollback import rollback_on_error
@@ -33,7 +33,7 @@ class NetavarkPlugin:
         self._address_manager = address_manager
         self._ports = ports
 
-    async def perform(self, request: Request) -> str:
+    async def perform(self, request: RawCniRequest) -> str:
         """Handle a netavark `create`, `setup` or `teardown` request; return the output of the plugin."""
         if request.environment.get("CNI_COMMAND") == netavark.CREATE:
             return json.dumps(netavark.created_network(decode(request.stdin), self._host))

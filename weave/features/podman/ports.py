@@ -78,12 +78,14 @@ class PublishedPorts:
         key = _row_key(container, interface)
         if not mappings and key not in self._mappings:
             return
-        attached = {_row_key(item.container, item.interface) for item in self._endpoint_publisher.local()}
+        attached = {_row_key(endpoint.container, endpoint.interface) for endpoint in self._endpoint_publisher.local()}
         removed = sorted({key, *(self._mappings.keys() - attached)})
-        changes: list[Change] = [Delete(TABLE, each) for each in removed if each != key or not mappings]
+        changes: list[Change] = [
+            Delete(TABLE, removed_key) for removed_key in removed if removed_key != key or not mappings
+        ]
         await self._store.commit([*changes, *([Put(TABLE, key, _encode(mappings))] if mappings else [])])
-        for each in removed:
-            self._mappings.pop(each, None)
+        for removed_key in removed:
+            self._mappings.pop(removed_key, None)
         if mappings:
             self._mappings[key] = mappings
         await self._table.apply()
@@ -113,7 +115,8 @@ class PublishedPorts:
 
     def _published(self) -> list[Published]:
         addresses = {
-            _row_key(item.container, item.interface): item.addresses for item in self._endpoint_publisher.local()
+            _row_key(mapping.container, mapping.interface): mapping.addresses
+            for mapping in self._endpoint_publisher.local()
         }
         return [
             (address.ip, mapping)
@@ -150,13 +153,13 @@ def _encode(mappings: Sequence[PortMapping]) -> bytes:
         {
             "port_mappings": [
                 {
-                    "protocol": item.protocol,
-                    "host_ip": str(item.host_ip or ""),
-                    "host_port": item.host_port,
-                    "container_port": item.container_port,
-                    "range": item.count,
+                    "protocol": mapping.protocol,
+                    "host_ip": str(mapping.host_ip or ""),
+                    "host_port": mapping.host_port,
+                    "container_port": mapping.container_port,
+                    "range": mapping.count,
                 }
-                for item in mappings
+                for mapping in mappings
             ]
         }
     ).encode()

@@ -32,7 +32,7 @@ def published_table(published: Sequence[Published], ranges: Sequence[IPNetwork],
     to_host = ["fib daddr type local jump published"]
     return Table(
         PUBLISHED,
-        [item for kind in KINDS for item in _sets(published, *kind)],
+        [nft_set for kind in KINDS for nft_set in _sets(published, *kind)],
         [
             Chain(
                 "published",
@@ -123,7 +123,8 @@ def _sets(published: Iterable[Published], protocol: str, version: int) -> Iterat
         entries, prefix = (unbound, "") if host_ip is None or host_ip.is_unspecified else (bound, f"{host_ip} . ")
         for offset in range(mapping.count):
             entries[f"{prefix}{mapping.host_port + offset}"] = f"{address} . {mapping.container_port + offset}"
-    suffix, endpoint = f"{protocol}{version}", f"ipv{version}_addr . inet_service"
+    suffix = f"{protocol}{version}"
+    endpoint = f"ipv{version}_addr . inet_service"
     for name, key, entries in (("bound", endpoint, bound), ("any", "inet_service", unbound)):
         yield NftSet(f"{name}_{suffix}", f"type {key} : {endpoint};", frozenset(map(" : ".join, entries.items())))
     yield NftSet(f"targets_{suffix}", f"type {endpoint};", frozenset({*bound.values(), *unbound.values()}))

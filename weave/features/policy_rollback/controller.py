@@ -23,8 +23,8 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy_rollback.core import (
     RENEW_S,
+    ChangeLease,
     Journal,
-    Lease,
     Restoration,
     WrittenContent,
     decode_journal,
@@ -53,38 +53,38 @@ NEW_FILE_MODE = 0o644
 class PolicyBackend(Protocol):
     """A storage backend for policies: files, or Kubernetes objects."""
 
-    async def read(self, place: str) -> bytes | None:
+    async def read(self, path: str) -> bytes | None:
         """Return the current content; None if the file or object does not exist."""
 
-    async def adapt(self, place: str, content: bytes) -> bytes:
+    async def adapt(self, path: str, content: bytes) -> bytes:
         """Return the content to write, merged with the metadata that other tools added."""
 
-    async def write(self, place: str, content: bytes) -> bytes:
+    async def write(self, path: str, content: bytes) -> bytes:
         """Create or replace a file or object. Return the content as it was stored."""
 
-    async def remove(self, place: str) -> None:
+    async def remove(self, path: str) -> None:
         """Delete a file or object, if it exists."""
 
 
 class PolicyFiles:
     """Stores policies in files, by absolute path. A write is atomic and preserves the file's owner and mode."""
 
-    async def read(self, place: str) -> bytes | None:
-        """Return the content of the policy file at the path `place`."""
-        return await trio.to_thread.run_sync(read_file, Path(place))
+    async def read(self, path: str) -> bytes | None:
+        """Return the content of the policy file at the path `path`."""
+        return await trio.to_thread.run_sync(read_file, Path(path))
 
-    async def adapt(self, place: str, content: bytes) -> bytes:  # noqa: ARG002 - files are replaced as a whole
+    async def adapt(self, path: str, content: bytes) -> bytes:  # noqa: ARG002 - files are replaced as a whole
         """Return the content unchanged, because a policy file has no metadata from other tools to merge."""
         return content
 
-    async def write(self, place: str, content: bytes) -> bytes:
+    async def write(self, path: str, content: bytes) -> bytes:
         """Create or replace a file."""
-        await trio.to_thread.run_sync(_write, Path(place), content)
+        await trio.to_thread.run_sync(_write, Path(path), content)
         return content
 
-    async def remove(self, place: str) -> None:
+    async def remove(self, path: str) -> None:
         """Remove a file."""
-        await trio.to_thread.run_sync(remove_file, Path(place))
+        await trio.to_thread.run_sync(remove_file, Path(path))
 
 
 def _write(path: Path, content: bytes) -> None:
@@ -106,7 +106,7 @@ def journal_file(database: Path) -> Path:
 @dataclass(slots=True)
 class _PendingChange:
     journal: Journal
-    lease: Lease
+    lease: ChangeLease
     ended: trio.Event = field(default_factory=trio.Event)
     report: PolicyChangeReport = field(default_factory=lambda: PolicyChangeReport(State="watched", Reason=""))
 
@@ -142,7 +142,7 @@ class PolicyChanges:
         if journal is not None:
             now = trio.current_time()
             left_s = min(journal.deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
-            self._latest = _PendingChange(journal, Lease(now + left_s, now + RENEW_S))
+            self._latest = _PendingChange(journal, ChangeLease(now + left_s, now + RENEW_S))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Roll back each policy change whose client has exited or whose deadline has passed, until cancelled."""
@@ -161,16 +161,16 @@ class PolicyChanges:
             if self._pending is not None:
                 raise Conflict("another policy change is pending; try again after it is confirmed or rolled back")
             async with _open_backend(change.access) as backend:
-                written = [WrittenContent(place, await backend.read(place)) for place in change.contents]
-                contents = {place: await backend.adapt(place, content) for place, content in change.contents.items()}
+                written = [WrittenContent(path, await backend.read(path)) for path in change.contents]
+                contents = {path: await backend.adapt(path, content) for path, content in change.contents.items()}
                 now = trio.current_time()
                 journal = Journal(secrets.token_hex(NAME_BYTES), time.time() + change.watch_s, written, change.access)
                 await self._save(journal)
-                pending = self._latest = _PendingChange(journal, Lease(now + change.watch_s, now))
+                pending = self._latest = _PendingChange(journal, ChangeLease(now + change.watch_s, now))
                 try:
-                    stored = {place: await backend.write(place, content) for place, content in contents.items()}
+                    stored = {path: await backend.write(path, content) for path, content in contents.items()}
                     pending.journal = replace(
-                        journal, written=[replace(one, after=stored[one.place]) for one in written]
+                        journal, written=[replace(entry, after=stored[entry.path]) for entry in written]
                     )
                     await self._save(pending.journal)
                     pending.lease.client_until = trio.current_time() + RENEW_S
@@ -181,7 +181,8 @@ class PolicyChanges:
 
     async def wait(self, name: str) -> PolicyChangeReport:
         """Long-poll for the outcome of a policy change. If the caller is cancelled, the change is rolled back."""
-        change, is_broken = self._named(name), True
+        change = self._named(name)
+        is_broken = True
         change.lease.poll_started()
         try:
             with trio.move_on_after(LONG_POLL_S):
@@ -221,7 +222,7 @@ class PolicyChanges:
             change = self._pending
             if change is None:
                 return
-            if reason := change.lease.overdue(trio.current_time()):
+            if reason := change.lease.rollback_reason(trio.current_time()):
                 await self._roll_back(change, reason)
             else:
                 self._reconciler.trigger_at(change.lease.due)
@@ -272,13 +273,13 @@ async def restore(journal: Journal) -> list[str]:
     with trio.move_on_after(RESTORE_DEADLINE_S) as scope:
         async with _open_backend(journal.access) as backend:
             for written in journal.written:
-                action = restoration(written, await backend.read(written.place))
+                action = restoration(written, await backend.read(written.path))
                 if action is Restoration.LEAVE:
-                    skipped.append(written.place)
+                    skipped.append(written.path)
                 elif action is Restoration.REMOVE:
-                    await backend.remove(written.place)
+                    await backend.remove(written.path)
                 elif action is Restoration.WRITE and written.before is not None:
-                    await backend.write(written.place, written.before)
+                    await backend.write(written.path, written.before)
     if scope.cancelled_caught:
         raise EnvironmentFailure(f"the rollback of the policy change did not finish within {RESTORE_DEADLINE_S:g} s")
     return skipped

@@ -18,7 +18,7 @@ LATE = "the change was not confirmed in time"
 
 
 @dataclass(slots=True)
-class Lease:
+class ChangeLease:
     """The lease of an unconfirmed change, which the client renews by polling. Times are on the monotonic clock."""
 
     deadline: float
@@ -34,7 +34,7 @@ class Lease:
         """Return the time at which the change must be rolled back."""
         return self.deadline if self.open_polls and not self.is_lost else min(self.deadline, self.client_until)
 
-    def overdue(self, now: float) -> str:
+    def rollback_reason(self, now: float) -> str:
         """Return why an unconfirmed policy change must be rolled back now; empty if its lease is still valid."""
         if now < self.due:
             return ""
@@ -56,7 +56,7 @@ class Lease:
 class WrittenContent:
     """The content that a policy change wrote to one file or Kubernetes object."""
 
-    place: str
+    path: str
     before: bytes | None
     """The previous content; None if the file or object did not exist."""
     after: bytes | None = None
@@ -101,7 +101,7 @@ class Journal:
 
 def encode_journal(journal: Journal) -> str:
     """Return a journal as JSON."""
-    rows = [[one.place, _text(one.before), _text(one.after)] for one in journal.written]
+    rows = [[entry.path, _text(entry.before), _text(entry.after)] for entry in journal.written]
     return json.dumps(
         {
             "format": FORMAT,
@@ -120,7 +120,7 @@ def decode_journal(text: str) -> Journal:
         if document["format"] != FORMAT:
             raise ValueError(f"rollback journal format {document['format']!r} is not supported")
         written = [
-            WrittenContent(str(place), _bytes(before), _bytes(after)) for place, before, after in document["written"]
+            WrittenContent(str(path), _bytes(before), _bytes(after)) for path, before, after in document["written"]
         ]
         return Journal(str(document["name"]), float(document["deadline"]), written, document["access"])
     except (KeyError, TypeError, AttributeError, RecursionError) as exc:
@@ -155,7 +155,8 @@ def content_of(manifest: Mapping[str, object]) -> bytes:
 
 def replacing(manifest: Mapping[str, object], current: Mapping[str, object]) -> Mapping[str, object]:
     """Return a manifest plus the labels and annotations that other tools added to the current object."""
-    old, new = current.get("metadata"), manifest.get("metadata")
+    old = current.get("metadata")
+    new = manifest.get("metadata")
     if not isinstance(old, dict) or not isinstance(new, dict):
         return manifest
     merged = {

@@ -34,32 +34,33 @@ class PolicyObjects:
     def __init__(self, client: KubeClient) -> None:
         self._client = client
 
-    async def read(self, place: str) -> bytes | None:
-        """Return the content of the Kubernetes object at the API path `place`."""
-        current = await self._current(place)
+    async def read(self, path: str) -> bytes | None:
+        """Return the content of the Kubernetes object at the API path `path`."""
+        current = await self._current(path)
         return None if current is None else content_of(current)
 
-    async def adapt(self, place: str, content: bytes) -> bytes:
+    async def adapt(self, path: str, content: bytes) -> bytes:
         """Return the manifest `content`, plus the labels and annotations that other tools added to the object."""
-        current = await self._current(place)
+        current = await self._current(path)
         return content if current is None else content_of(replacing(json.loads(content), current))
 
-    async def write(self, place: str, content: bytes) -> bytes:
-        """Create or replace the Kubernetes object at the API path `place`."""
-        manifest, current = json.loads(content), await self._current(place)
+    async def write(self, path: str, content: bytes) -> bytes:
+        """Create or replace the Kubernetes object at the API path `path`."""
+        manifest = json.loads(content)
+        current = await self._current(path)
         if current is None:
-            return content_of(await self._client.create(place.rpartition("/")[0], manifest))
+            return content_of(await self._client.create(path.rpartition("/")[0], manifest))
         versioned = {**metadata(manifest), "resourceVersion": version_of(current)}
-        return content_of(await self._client.replace(place, {**manifest, "metadata": versioned}))
+        return content_of(await self._client.replace(path, {**manifest, "metadata": versioned}))
 
-    async def remove(self, place: str) -> None:
-        """Delete the Kubernetes object at the API path `place`."""
-        if await self._current(place) is not None:
-            await self._client.delete(place)
+    async def remove(self, path: str) -> None:
+        """Delete the Kubernetes object at the API path `path`."""
+        if await self._current(path) is not None:
+            await self._client.delete(path)
 
-    async def _current(self, place: str) -> Mapping[str, object] | None:
+    async def _current(self, path: str) -> Mapping[str, object] | None:
         try:
-            return await self._client.get(place)
+            return await self._client.get(path)
         except ApiFailure as exc:
             if exc.status == NOT_FOUND:
                 return None

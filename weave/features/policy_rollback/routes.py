@@ -45,7 +45,7 @@ def operations(controller: PolicyChanges) -> tuple[Operation, ...]:
             "the state of the change; a client that disconnects causes a rollback",
             subject="policy",
             deadline_s=WAIT_DEADLINE_S,
-            waits=True,
+            may_wait=True,
         ),
         Operation(
             "POST",

@@ -18,7 +18,7 @@ from weave.api.revocation import RevocationHost, RevocationReport
 from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
-from weave.features.revocation.record import ID_BYTES, Record, Secret
+from weave.features.revocation.record import ID_BYTES, RevocationRecord, Secret
 from weave.features.revocation.state import remaining_peers
 from weave.mesh.handshake.password import stretch
 from weave.mesh.handshake.reasons import Reason, printable
@@ -57,7 +57,7 @@ class Revocations:
 
     def __init__(
         self,
-        me: PeerName,
+        local_peer: PeerName,
         gate: RevocationGate,
         meshes: Sequence[MeshService],
         store: Store,
@@ -70,9 +70,12 @@ class Revocations:
         `former_hosts` returns the nicknames of hosts, including hosts that the mesh has forgotten.
         """
         self._gate = gate
-        self._me, self._meshes, self._store, self._tunnels = me, meshes, store, tunnels
+        self._local_peer = local_peer
+        self._meshes = meshes
+        self._store = store
+        self._tunnels = tunnels
         self._former_hosts = former_hosts
-        self._stored: Record | None = None
+        self._stored: RevocationRecord | None = None
         self._has_stale_tunnels = False
         self._reconciler = Reconciler("revocation", self._reconcile, impact="a revocation is incomplete on this host")
         self._merger = Reconciler("revocation merge", self._merge, impact="cannot merge concurrent revocations")
@@ -118,7 +121,7 @@ class Revocations:
         if RECORD_KEY not in rows:
             return
         try:
-            self._stored = Record.decode(rows[RECORD_KEY])
+            self._stored = RevocationRecord.decode(rows[RECORD_KEY])
         except RemoteError as exc:
             raise LocalError(
                 f"the revocation record in the state file is damaged ({exc}); restore the file from a "
@@ -133,19 +136,19 @@ class Revocations:
 
     # --- requests ------------------------------------------------------------------------------------------------
 
-    def resolve(self, word: str) -> PeerName:
+    def resolve(self, name: str) -> PeerName:
         """Resolve a nickname or a peer name to a peer name. A peer name is accepted even if the peer is unknown."""
-        if word.count(":") > 1:
-            return parse_peer_name(word)
-        found = sorted(
-            peer for peer, nickname in self._nicknames().items() if nickname.removesuffix(".") == word.removesuffix(".")
+        if name.count(":") > 1:
+            return parse_peer_name(name)
+        matches = sorted(
+            peer for peer, nickname in self._nicknames().items() if nickname.removesuffix(".") == name.removesuffix(".")
         )
-        found = [peer for peer in found if peer not in self._gate.keyring.revoked] or found  # a reinstalled host
-        if not found:
-            raise NotFound(f"there is no host {word}; `weave status peers` and `weave status ipam` list the hosts")
-        if len(found) > 1:
-            raise Conflict(f"{len(found)} peers are called {word}: {', '.join(found)}; specify their peer names")
-        return found[0]
+        matches = [peer for peer in matches if peer not in self._gate.keyring.revoked] or matches  # a reinstalled host
+        if not matches:
+            raise NotFound(f"there is no host {name}; `weave status peers` and `weave status ipam` list the hosts")
+        if len(matches) > 1:
+            raise Conflict(f"{len(matches)} peers are called {name}: {', '.join(matches)}; specify their peer names")
+        return matches[0]
 
     def plan(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
         """Return what `revoke` would do; raise `Conflict` if the revocation is impossible."""
@@ -177,11 +180,11 @@ class Revocations:
 
         Raise `Conflict` if the revocation is impossible.
         """
-        if self._me in peers:
+        if self._local_peer in peers:
             raise Conflict("a host cannot revoke itself; run `weave revoke` on a host that stays in the network")
         views = self._views()
-        unlisted = () if keep is None else {view.name for view in views} - {self._me, *keep}
-        remaining = remaining_peers(self._me, views, {*peers, *unlisted})
+        unlisted = () if keep is None else {view.name for view in views} - {self._local_peer, *keep}
+        remaining = remaining_peers(self._local_peer, views, {*peers, *unlisted})
         outdated = sorted(
             {
                 f"{view.nickname} ({view.name})"

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.errors import RemoteError
-from weave.features.revocation.record import Order, Record, Secret, merge
+from weave.features.revocation.record import RecordOrder, RevocationRecord, Secret, merge
 from weave.features.revocation.state import Keyring
 from weave.hooks import Hook
 from weave.logs import fields
@@ -43,14 +43,14 @@ class _Neighbour:
     identity: bytes
     psk: bytes = field(repr=False)
     """The latest key that the peer is known to have: from the handshake, or from a record that the peer has sent."""
-    concurrent: Record | None = None
+    concurrent: RevocationRecord | None = None
     """A received record that must be merged with the local record."""
 
 
 class RevocationGate(Gate):
     """Accepts or refuses each peer's control connection, based on the passwords and the revocation record."""
 
-    def __init__(self, me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> None:
+    def __init__(self, local_peer: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> None:
         """`psks` are the stretched `passwords`."""
         super().__init__(psks)
         self.keyring = Keyring(tuple(map(Secret, passwords, psks)))
@@ -60,10 +60,10 @@ class RevocationGate(Gate):
         self.on_adopted = Hook[[]]()
         self.on_concurrent = Hook[[]]()
         """Called when a record has arrived that needs `merge_concurrent`."""
-        self._me = me
+        self._local_peer = local_peer
         self._neighbours: dict[Link, _Neighbour] = {}
 
-    def restore(self, record: Record) -> None:
+    def restore(self, record: RevocationRecord) -> None:
         """Apply the stored revocation record, before the first connection."""
         self.keyring = replace(self.keyring, record=record)
 
@@ -126,9 +126,10 @@ class RevocationGate(Gate):
         self.refused["message from a peer without the new password"] += 1
         return False
 
-    def adopt(self, record: Record) -> None:
+    def adopt(self, record: RevocationRecord) -> None:
         """Apply a revocation record: switch to its password, send the record to neighbours, and evict non-members."""
-        before, self.keyring = self.keyring.psks, self.keyring.adopt(record)
+        before = self.keyring.psks
+        self.keyring = self.keyring.adopt(record)
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
             log.warning(
@@ -158,9 +159,10 @@ class RevocationGate(Gate):
         waiting = [neighbour for neighbour in self._neighbours.values() if neighbour.concurrent is not None]
         if not waiting:
             return
-        received, waiting[0].concurrent = waiting[0].concurrent, None
+        received = waiting[0].concurrent
+        waiting[0].concurrent = None
         local = self.keyring.active
-        if received is not None and local is not None and self.keyring.order(received) is Order.CONCURRENT:
+        if received is not None and local is not None and self.keyring.order(received) is RecordOrder.CONCURRENT:
             self.adopt(merge(local, received, secret))
 
     def is_kept(self, peer: PeerName, identity: bytes) -> bool:
@@ -173,14 +175,14 @@ class RevocationGate(Gate):
             self.refused["unexpected revocation record"] += 1
             return
         try:
-            record = Record.decode(message.payload)
+            record = RevocationRecord.decode(message.payload)
         except RemoteError:
             self.refused["malformed revocation record"] += 1
             return
         order = self.keyring.order(record)
-        if order is Order.NEWER:
+        if order is RecordOrder.NEWER:
             self.adopt(record)
-        elif order is Order.CONCURRENT:
+        elif order is RecordOrder.CONCURRENT:
             neighbour.concurrent = record
             self.on_concurrent()
         if record.secret.psk in self.keyring.psks:
@@ -194,7 +196,7 @@ class RevocationGate(Gate):
         record = self.keyring.active
         if record is None:
             return
-        message = Unicast(self._me, self._me, 0, KIND, record.encode())
+        message = Unicast(self._local_peer, self._local_peer, 0, KIND, record.encode())
         for link in links:
             neighbour = self._neighbours[link]
             if self.keyring.refusal(neighbour.name, neighbour.identity, neighbour.psk) is None:

@@ -43,7 +43,7 @@ class Secret:
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class RevocationRecord:
     """The state after all revocations: the new password, its recipients, the revoked peers and the retired keys."""
 
     ids: frozenset[bytes] = field(repr=False)
@@ -69,7 +69,7 @@ class Record:
         )
 
     @classmethod
-    def decode(cls, data: bytes) -> "Record":
+    def decode(cls, data: bytes) -> "RevocationRecord":
         """Decode a revocation record; raise `WireError` if it is invalid."""
         body = expect_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES), "a revocation record")
         secret = Secret(expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES))
@@ -85,16 +85,16 @@ class Record:
                 "invalid revocation record: it has no revocation ID, its new password is not "
                 "alphanumeric, or its new pre-shared key is all zeros or already retired"
             )
-        if not 1 <= len(record.retired) <= MAX_RETIRED or not record.has_room():
+        if not 1 <= len(record.retired) <= MAX_RETIRED or not record.has_capacity():
             raise WireError("invalid revocation record: it is too large, or lists no previous pre-shared key")
         return record
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether this record would still fit into a mesh message if it had `MAX_RETIRED` retired keys."""
         return len(self.encode()) - len(self.retired) * PSK_BYTES < MAX_RECORD_BYTES - ID_BYTES
 
 
-class Order(Enum):
+class RecordOrder(Enum):
     """How a received revocation record relates to the local revocation record."""
 
     NOT_NEWER = auto()
@@ -102,7 +102,7 @@ class Order(Enum):
     CONCURRENT = auto()
 
 
-def compare(received: Record, local: Record) -> Order:
+def compare(received: RevocationRecord, local: RevocationRecord) -> RecordOrder:
     """Return whether the `received` revocation record is newer than `local`, not newer, or concurrent.
 
     If both records contain the same revocations, the record with the lower password ID counts as newer.
@@ -110,15 +110,17 @@ def compare(received: Record, local: Record) -> Order:
     if received.ids.isdisjoint(local.ids) and (
         local.retired[0] not in received.retired or received.secret.psk in local.retired
     ):
-        return Order.NOT_NEWER  # an outdated record, or the record of another network that is being joined
+        return RecordOrder.NOT_NEWER  # an outdated record, or the record of another network that is being joined
     if received.ids == local.ids and received.revoked == local.revoked:
-        return Order.NEWER if received.secret.id < local.secret.id else Order.NOT_NEWER
+        return RecordOrder.NEWER if received.secret.id < local.secret.id else RecordOrder.NOT_NEWER
     if received.ids <= local.ids and received.revoked <= local.revoked:
-        return Order.NOT_NEWER
-    return Order.NEWER if received.ids > local.ids and received.revoked >= local.revoked else Order.CONCURRENT
+        return RecordOrder.NOT_NEWER
+    return (
+        RecordOrder.NEWER if received.ids > local.ids and received.revoked >= local.revoked else RecordOrder.CONCURRENT
+    )
 
 
-def merge(local: Record, received: Record, secret: Secret) -> Record:
+def merge(local: RevocationRecord, received: RevocationRecord, secret: Secret) -> RevocationRecord:
     """Combine two concurrent revocation records; raise `LocalError` if the result is too large.
 
     Each record's password may have reached a host that the other record revokes. So the result has a third password,
@@ -127,7 +129,7 @@ def merge(local: Record, received: Record, secret: Secret) -> Record:
     older, newer = sorted((local, received), key=lambda record: len(record.ids))
     retired = retire([older.retired[0], older.secret.psk, newer.secret.psk, *newer.retired, *older.retired], secret)
     return check_size(
-        Record(
+        RevocationRecord(
             local.ids | received.ids,
             secret,
             local.members & received.members,
@@ -145,9 +147,9 @@ def retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
     return tuple(key for key in dict.fromkeys(keys) if key != secret.psk)[:MAX_RETIRED]
 
 
-def check_size(record: Record) -> Record:
+def check_size(record: RevocationRecord) -> RevocationRecord:
     """Return a revocation record unchanged; raise `LocalError` if it does not fit into a mesh message."""
-    if not record.has_room():
+    if not record.has_capacity():
         raise LocalError(
             f"a revocation with {len(record.members)} remaining and {len(record.revoked)} revoked hosts "
             "is too large; change the password with rolling restarts instead"
@@ -163,9 +165,9 @@ def fingerprint(identity: bytes) -> bytes:
     return hashlib.sha256(b"weave member\0" + identity).digest()[:ID_BYTES]
 
 
-def _split(value: object, what: str, size: int) -> tuple[bytes, ...]:
+def _split(value: object, subject: str, size: int) -> tuple[bytes, ...]:
     """Split a byte string into items of equal size."""
-    data = expect_bytes(value, what)
+    data = expect_bytes(value, subject)
     if len(data) % size:
-        raise WireError(f"invalid revocation record: the {what} should have {size} bytes each")
+        raise WireError(f"invalid revocation record: the {subject} should have {size} bytes each")
     return tuple(data[start : start + size] for start in range(0, len(data), size))

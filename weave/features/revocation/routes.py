@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _PEERS = "Each item has one or more comma-separated peer names or nicknames."
 
 
-class JoinedClusters(Protocol):
+class JoinedClustersApi(Protocol):
     """The operations on joined clusters that the revocation of a cluster needs."""
 
     def reports(self) -> list[ClusterReport]:
@@ -36,7 +36,7 @@ class JoinedClusters(Protocol):
         """Remove a cluster from the network."""
 
 
-def _cluster_hosts(clusters: JoinedClusters | None, name: str) -> list[PeerName]:
+def _cluster_hosts(clusters: JoinedClustersApi | None, name: str) -> list[PeerName]:
     """Return the known hosts of a cluster, even if the cluster has left the network."""
     if clusters is None:
         raise FeatureOff(UNNAMED)
@@ -49,13 +49,14 @@ def _peers(controller: "Revocations", call: ApiCall, name: str) -> set[PeerName]
     return {controller.resolve(word) for words in call.texts(name) for word in words.split(",")}
 
 
-async def _revoke(controller: "Revocations | None", clusters: JoinedClusters | None, call: ApiCall) -> ApiReply:
+async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi | None, call: ApiCall) -> ApiReply:
     if controller is None:
         raise Conflict(
             "this network has no password, so a revoked host could join again with a new identity; "
             "restart all other routers with --password-file instead"
         )
-    peers, keep = _peers(controller, call, "peer"), _peers(controller, call, "keep") or None
+    peers = _peers(controller, call, "peer")
+    keep = _peers(controller, call, "keep") or None
     cluster = call.text("cluster")
     if cluster is not None:
         peers.update(_cluster_hosts(clusters, cluster))
@@ -95,7 +96,7 @@ async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiRep
 
 
 def operations(
-    controller: "Revocations | None", invitations: Invitations, clusters: JoinedClusters | None
+    controller: "Revocations | None", invitations: Invitations, clusters: JoinedClustersApi | None
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
     revoke_invitations = partial(_revoke_invitations, invitations)

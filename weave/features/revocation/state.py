@@ -11,7 +11,15 @@ handshake authenticates these peers by their identity keys.
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from weave.features.revocation.record import Order, Record, Secret, check_size, compare, fingerprint, retire
+from weave.features.revocation.record import (
+    RecordOrder,
+    RevocationRecord,
+    Secret,
+    check_size,
+    compare,
+    fingerprint,
+    retire,
+)
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.views import PeerView
 from weave.names import PeerName
@@ -23,14 +31,15 @@ class Keyring:
 
     configured: tuple[Secret, ...]
     """The primary password first; empty in a network without a password."""
-    record: Record | None = None
+    record: RevocationRecord | None = None
 
     @property
     def secrets(self) -> tuple[Secret, ...]:
         """Return the passwords in use, the primary password first."""
         if self.record is None:
             return self.configured
-        new, retired = self.record.secret, self.record.retired
+        new = self.record.secret
+        retired = self.record.retired
         return tuple(dict.fromkeys(new if secret.psk in retired else secret for secret in self.configured))
 
     @property
@@ -39,7 +48,7 @@ class Keyring:
         return tuple(secret.psk for secret in self.secrets)
 
     @property
-    def active(self) -> Record | None:
+    def active(self) -> RevocationRecord | None:
         """Return the revocation record if this router uses the record's password; otherwise None."""
         return self.record if self.record is not None and self.record.secret.psk in self.psks else None
 
@@ -75,24 +84,24 @@ class Keyring:
             return self.record.retired[0]
         return self.psks[0]
 
-    def order(self, received: Record) -> Order:
+    def order(self, received: RevocationRecord) -> RecordOrder:
         """Return whether a received revocation record is newer than the local record, not newer, or concurrent.
 
         A record with this router's current password is never newer. Any other record is newer if this router does not
         use the local record's password.
         """
         if received.secret.id == self.password_id:
-            return Order.NOT_NEWER
+            return RecordOrder.NOT_NEWER
         record = self.active
         if record is None or (received.ids.isdisjoint(record.ids) and self._is_retired_by(received)):
-            return Order.NEWER
+            return RecordOrder.NEWER
         return compare(received, record)
 
-    def _is_retired_by(self, record: Record) -> bool:
+    def _is_retired_by(self, record: RevocationRecord) -> bool:
         """Return whether a revocation record retires a password that this router uses."""
         return not set(self.psks).isdisjoint(record.retired)
 
-    def adopt(self, record: Record) -> "Keyring":
+    def adopt(self, record: RevocationRecord) -> "Keyring":
         """Return a keyring with this revocation record in place of the current record.
 
         If the record retires one of this router's passwords, all of this router's passwords are retired, because a
@@ -104,7 +113,9 @@ class Keyring:
         keys += [*record.retired, *(() if (last := self.active) is None else last.retired)]
         return replace(self, record=replace(record, retired=retire(keys, record.secret)))
 
-    def revoke(self, peers: Collection[PeerName], remaining: Iterable[bytes], secret: Secret, id_: bytes) -> Record:
+    def revoke(
+        self, peers: Collection[PeerName], remaining: Iterable[bytes], secret: Secret, id_: bytes
+    ) -> RevocationRecord:
         """Return the revocation record that revokes `peers` and replaces the current passwords with `secret`.
 
         `remaining` has the encoded public keys of each peer that may receive the new password.
@@ -112,11 +123,13 @@ class Keyring:
         ids = frozenset({id_, *(() if (last := self.active) is None else last.ids)})
         retired = retire([*self.psks, *(() if last is None else last.retired)], secret)
         return check_size(
-            Record(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers), retired)
+            RevocationRecord(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers), retired)
         )
 
 
-def remaining_peers(me: PeerName, peers: Iterable[PeerView], excluded: Collection[PeerName]) -> frozenset[PeerName]:
+def remaining_peers(
+    local_peer: PeerName, peers: Iterable[PeerView], excluded: Collection[PeerName]
+) -> frozenset[PeerName]:
     """Return the peers that have a path to this peer on which no excluded peer lies.
 
     A peer that is reachable only through a revoked host may be a second identity of that host.
@@ -125,15 +138,16 @@ def remaining_peers(me: PeerName, peers: Iterable[PeerView], excluded: Collectio
     for peer in peers:
         if peer.reachable and peer.name not in excluded:
             links.setdefault(peer.name, set()).update(link.peer for link in peer.links if link.established)
-    return _component(me, links)
+    return _connected_peers(local_peer, links)
 
 
-def _component(start: PeerName, links: Mapping[PeerName, Collection[PeerName]]) -> frozenset[PeerName]:
+def _connected_peers(start: PeerName, links: Mapping[PeerName, Collection[PeerName]]) -> frozenset[PeerName]:
     """Return the peers that are connected to `start` by links that both ends publish."""
-    found, queue = {start}, [start]
+    connected = {start}
+    queue = [start]
     while queue:
         peer = queue.pop()
-        added = {other for other in links.get(peer, ()) if other not in found and peer in links.get(other, ())}
-        found |= added
+        added = {other for other in links.get(peer, ()) if other not in connected and peer in links.get(other, ())}
+        connected |= added
         queue += added
-    return frozenset(found)
+    return frozenset(connected)

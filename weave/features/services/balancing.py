@@ -49,7 +49,7 @@ def pools(
     ready = [
         address
         for network in networks
-        for address in candidates(backends, network, hosts, prefer_local=prefer_local or spec.is_near)
+        for address in candidates(backends, network, hosts, prefer_local=prefer_local or spec.prefers_local)
     ]
     known = [
         item

@@ -30,13 +30,13 @@ def _settings(service: Service) -> Settings:
     ports = ",".join(map(str, sorted(spec.ports)))
     return {
         "ports": (ports, ports),
-        "backend selector": _setting("--of", spec.members, spec.name),
+        "backend selector": _setting("--of", spec.selector, spec.name),
         "health check": _setting("--check", str(check), str(parse_check("", spec.ports))),
         "health check host": _setting("--check-host", check.host, ""),
         "health check interval": _setting("--check-interval", f"{check.interval_s}s", f"{CHECK_INTERVAL_S}s"),
         "health check timeout": _setting("--check-timeout", f"{check.timeout_s}s", f"{CHECK_TIMEOUT_S}s"),
         "sticky": ("on", "--sticky") if spec.is_sticky else ("off", ""),
-        "near": ("on", "--near") if spec.is_near else ("off", ""),
+        "near": ("on", "--near") if spec.prefers_local else ("off", ""),
         "external IP": (
             ",".join(map(str, service.external_ips)) or "none",
             " ".join(f"--external-ip {address}" for address in service.external_ips),

@@ -116,7 +116,7 @@ def _vip_request(service: Service, serving_hosts: frozenset[PeerName]) -> VipReq
     spec = service.spec
     return VipRequest(
         f"service {spec.name}",
-        serving_hosts if spec.is_near else frozenset(),
+        serving_hosts if spec.prefers_local else frozenset(),
         serving_hosts,
         frozenset(address.network for address in service.addresses),
         spec.owners,

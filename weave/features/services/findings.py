@@ -7,7 +7,7 @@ from weave.addresses import IPAddress, ip_address, ip_interface
 from weave.api import codes
 from weave.api.check import FindingReport, as_step
 from weave.api.report import EndpointReport
-from weave.api.services import BackendReport, ServiceReport, member_labels, parse_port
+from weave.api.services import BackendReport, ServiceReport, parse_port, selector_labels
 from weave.api.text.hosts import EXPOSE
 from weave.api.trace import BROKEN, StepReport
 from weave.api.virtual_servers import VirtualServer
@@ -92,7 +92,7 @@ def service_findings(services: Iterable[ServiceReport]) -> Iterator[FindingRepor
 
 def _empty(service: ServiceReport) -> FindingReport:
     members = service["Of"]
-    selector = f"named {members}" if member_labels(members) is None else f"labelled {members.removeprefix('label:')}"
+    selector = f"named {members}" if selector_labels(members) is None else f"labelled {members.removeprefix('label:')}"
     return codes.SERVICE_EMPTY.finding(service=service["Name"], selector=selector)
 
 

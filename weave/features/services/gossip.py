@@ -100,10 +100,10 @@ def encode_definition(entry: Versioned[Service]) -> bytes:
         body |= {
             "a": [str(address) for address in service.addresses],
             "p": [str(port) for port in fallback_ports(spec.ports)],
-            "m": spec.members,
+            "m": spec.selector,
             "c": str(fallback_check(spec.check)),
             "s": spec.is_sticky,
-            "n": spec.is_near,
+            "n": spec.prefers_local,
         }
         if any(port.is_range for port in spec.ports):
             body["r"] = [str(port) for port in spec.ports]

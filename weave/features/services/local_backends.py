@@ -79,7 +79,7 @@ class LocalBackends:
         for attachment in attachments:
             names = names_of(attachment)
             for name, service in services.items():
-                if not service.spec.has_member(names, attachment.labels):
+                if not service.spec.has_backend(names, attachment.labels):
                     continue
                 networks = [address.network for address in service.addresses]
                 for ip in [address.ip for address in attachment.addresses if address.network in networks]:

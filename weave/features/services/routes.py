@@ -80,7 +80,7 @@ def operations(controller: Services) -> tuple[Operation, ...]:
             "the service IPs, which a change keeps, or the service as JSON",
             subject="services",
             deadline_s=WAIT_DEADLINE_S,
-            waits=True,
+            may_wait=True,
             fields=(
                 Field(
                     "ports",
@@ -146,7 +146,7 @@ def operations(controller: Services) -> tuple[Operation, ...]:
             "the service as JSON",
             subject="services",
             deadline_s=WAIT_DEADLINE_S,
-            waits=True,
+            may_wait=True,
             fields=(
                 Field(
                     "container",

@@ -8,7 +8,7 @@ reported as a conflict until an operator changes or removes the service.
 from collections.abc import Iterable, Mapping
 
 from weave.addresses import IPAddress
-from weave.api.services import labelled_members
+from weave.api.services import service_label_selector
 from weave.controllers.lww import LwwMap, PeerTable
 from weave.features.balancing.pools import Pools
 from weave.features.services.gossip import Backend, Service, State
@@ -58,7 +58,7 @@ class ServiceState:
             name
             for name, entry in self.definitions.published_by(me).items()
             if entry.value is not None
-            and entry.value.spec.members == labelled_members(name)
+            and entry.value.spec.selector == service_label_selector(name)
             and self.definitions.winner(name) == (me, entry)
             and (losers := self.conflicts(name))
             and all(loser.spec == entry.value.spec for loser in losers)

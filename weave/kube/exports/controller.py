@@ -23,7 +23,7 @@ from weave.kube.exports import objects
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer, Update, unparsed
 from weave.kube.loadbalancers.allocator import allocator_delay
-from weave.kube.loadbalancers.endpoints import Slice, read_slice
+from weave.kube.loadbalancers.endpoints import ParsedSlice, read_slice
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.registration import timestamp
@@ -44,11 +44,16 @@ class ServiceExports:
         router: RouterClient,
         nodes: Informer[NodeView],
     ) -> None:
-        self._cluster, self._node, self._client, self._rng = cluster, node, client, rng
-        self._router, self._nodes = router, nodes
-        self._exports, self._imports = Informer(unparsed), Informer(unparsed)
+        self._cluster = cluster
+        self._node = node
+        self._client = client
+        self._rng = rng
+        self._router = router
+        self._nodes = nodes
+        self._exports = Informer(unparsed)
+        self._imports = Informer(unparsed)
         self._services = Informer[Object](lambda service: {"spec": service.get("spec")})
-        self._slices = Informer(read_slice, index=lambda each: each.service)
+        self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service)
         self._namespaces = Informer(lambda value: None if metadata(value).get("deletionTimestamp") else True)
         self._sent: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
@@ -85,9 +90,11 @@ class ServiceExports:
 
     # --- exports -------------------------------------------------------------------------------------------------
 
-    def _slices_changed(self, updates: Sequence[Update[Slice]]) -> None:
+    def _slices_changed(self, updates: Sequence[Update[ParsedSlice]]) -> None:
         exports = self._exports.snapshot()
-        if self._sent is None or any(each.service in exports for update in updates for each in update.values):
+        if self._sent is None or any(
+            endpoint_slice.service in exports for update in updates for endpoint_slice in update.values
+        ):
             self._sync.trigger()
 
     async def _sync_router(self) -> None:
@@ -109,7 +116,7 @@ class ServiceExports:
         services = self._services.snapshot()
         is_leader = allocator_delay(self._node, self._nodes.snapshot()) is not None
         for key, export in sorted(self._exports.snapshot().items()):
-            if objects.validity(services.get(key)).status and (
+            if objects.valid_condition(services.get(key)).status and (
                 document := objects.document_of(
                     key, export, services[key], self._slices.lookup(key), self._node, is_leader=is_leader
                 )
@@ -145,7 +152,8 @@ class ServiceExports:
 
         The writes are separate, so that an object that the API server rejects does not block the others.
         """
-        present, services = self._imports.snapshot(), self._services.snapshot()
+        present = self._imports.snapshot()
+        services = self._services.snapshot()
         for key, export in self._exports.snapshot().items():
             yield partial(
                 self._set_status,
@@ -163,16 +171,16 @@ class ServiceExports:
             if key not in imported and objects.is_managed(value):
                 yield partial(self._client.delete_if_present, SERVICE_IMPORTS.path(*key.split("/")))
 
-    async def _write_import(self, key: str, imported: ImportReport, present: Object | None) -> None:
+    async def _write_import(self, key: str, imported: ImportReport, existing: Object | None) -> None:
         namespace, name = key.split("/")
-        desired = objects.import_object(imported, present)
-        if present is None:
-            present = await self._client.create(SERVICE_IMPORTS.path(namespace), desired)
-        elif not objects.is_managed(present):
+        desired = objects.import_object(imported, existing)
+        if existing is None:
+            existing = await self._client.create(SERVICE_IMPORTS.path(namespace), desired)
+        elif not objects.is_managed(existing):
             raise EnvironmentFailure(f"the ServiceImport {key} was not created by weave; delete that object")
-        elif objects.differs(desired, present):
-            present = await self._client.replace(SERVICE_IMPORTS.path(namespace, name), desired)
-        await self._set_status(SERVICE_IMPORTS, key, present, objects.import_status(imported, present, timestamp()))
+        elif objects.differs(desired, existing):
+            existing = await self._client.replace(SERVICE_IMPORTS.path(namespace, name), desired)
+        await self._set_status(SERVICE_IMPORTS, key, existing, objects.import_status(imported, existing, timestamp()))
 
     async def _set_status(self, kind: Resource, key: str, value: Object, status: Object) -> None:
         if status == value.get("status"):

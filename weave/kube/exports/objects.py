@@ -11,7 +11,7 @@ from typing import NamedTuple
 from weave.api import exports as api
 from weave.api.exports import ImportReport
 from weave.kube.delta import Document
-from weave.kube.loadbalancers.endpoints import Slice
+from weave.kube.loadbalancers.endpoints import ParsedSlice
 from weave.kube.resource import SERVICE_IMPORTS, Object, mapping, metadata, sequence, text
 
 MANAGED_BY = {"app.kubernetes.io/managed-by": "weave"}
@@ -27,7 +27,7 @@ class Condition(NamedTuple):
     message: str
 
 
-def validity(service: Object | None) -> Condition:
+def valid_condition(service: Object | None) -> Condition:
     """Return the `Valid` condition of a service's ServiceExport. `service` is None if the service does not exist."""
     if service is None:
         return Condition("Valid", False, "NoService", "this namespace has no Service of this name; create the Service")
@@ -37,19 +37,20 @@ def validity(service: Object | None) -> Condition:
 
 
 def document_of(
-    key: str, export: Object, service: Object, slices: Iterable[Slice], node: str, *, is_leader: bool
+    key: str, export: Object, service: Object, slices: Iterable[ParsedSlice], node: str, *, is_leader: bool
 ) -> Document | None:
     """Return an exported service's settings and its ready endpoints on `node`, as a JSON document for the router.
 
     Return None if the node has no ready endpoint and is not a leader (a node that writes the ServiceImports).
     """
-    spec, export_spec = mapping(service.get("spec")), mapping(export.get("spec"))
+    spec = mapping(service.get("spec"))
+    export_spec = mapping(export.get("spec"))
     ports = [mapping(port) for port in sequence(spec.get("ports"))]
     names = [(text(port.get("name")), text(port.get("protocol")) or "TCP") for port in ports]
     backends = {
-        str(endpoint.address): [endpoint.hostname, [each.ports.get(name, 0) for name in names]]
-        for each in slices
-        for endpoint in each.endpoints
+        str(endpoint.address): [endpoint.hostname, [endpoint_slice.ports.get(name, 0) for name in names]]
+        for endpoint_slice in slices
+        for endpoint in endpoint_slice.endpoints
         if endpoint.is_ready and endpoint.node in (node, "")
     }  # the router skips the IPs of other nodes
     if not backends and not is_leader:
@@ -85,21 +86,21 @@ def _unix_time(timestamp: str) -> int:
 
 def _properties(spec: Object) -> dict[str, str]:
     timeout_s = mapping(mapping(spec.get("sessionAffinityConfig")).get("clientIP")).get("timeoutSeconds")
-    found = {
+    properties = {
         api.SESSION_AFFINITY: text(spec.get("sessionAffinity")) or "None",
         api.SESSION_AFFINITY_CONFIG: str(timeout_s or ""),
         api.INTERNAL_TRAFFIC_POLICY: text(spec.get("internalTrafficPolicy")) or "Cluster",
         api.TRAFFIC_DISTRIBUTION: text(spec.get("trafficDistribution")),
     }
-    return {name: value for name, value in found.items() if value}
+    return {name: value for name, value in properties.items() if value}
 
 
 def export_status(
     export: Object, service: Object | None, imported: ImportReport | None, cluster: str, refusal: str, now: str
 ) -> Object:
     """Return the status of a ServiceExport. `refusal` is the router's reason to refuse the export, if it has one."""
-    valid = validity(service)
-    exporters = [] if imported is None else [each["Name"] for each in imported["Clusters"]]
+    valid = valid_condition(service)
+    exporters = [] if imported is None else [exporter["Name"] for exporter in imported["Clusters"]]
     conflict = Condition("Conflict", False, "NoConflicts", "no export of another cluster conflicts with this export")
     if not valid.status or refusal:
         ready = Condition("Ready", False, "Failed", f"cannot export the Service: {refusal or valid.message}")
@@ -120,10 +121,10 @@ def export_status(
     return {"conditions": _conditions(export, (valid, ready, conflict), now)}
 
 
-def import_object(imported: ImportReport, present: Object | None) -> Object:
+def import_object(imported: ImportReport, existing: Object | None) -> Object:
     """Return the ServiceImport for an imported service.
 
-    `present` is the existing ServiceImport, if any. Its status is kept, and so is its metadata other than labels and
+    `existing` is the existing ServiceImport, if any. Its status is kept, and so is its metadata other than labels and
     annotations.
     """
     namespace, _, name = imported["Name"].partition("/")
@@ -149,12 +150,12 @@ def import_object(imported: ImportReport, present: Object | None) -> Object:
         for port in imported["Ports"]
     ]
     return {
-        **(present or {}),
+        **(existing or {}),
         "apiVersion": f"{SERVICE_IMPORTS.group}/{SERVICE_IMPORTS.version}",
         "kind": SERVICE_IMPORTS.kind,
         "metadata": _without_empty(
             {
-                **metadata(present),
+                **metadata(existing),
                 "namespace": namespace,
                 "name": name,
                 "labels": imported["Labels"] | MANAGED_BY,
@@ -169,14 +170,14 @@ def import_object(imported: ImportReport, present: Object | None) -> Object:
     }
 
 
-def differs(desired: Object, present: Object) -> bool:
+def differs(desired: Object, existing: Object) -> bool:
     """Return whether a ServiceImport must be updated."""
-    return desired["spec"] != present.get("spec") or any(
-        mapping(metadata(desired).get(key)) != mapping(metadata(present).get(key)) for key in ("labels", "annotations")
+    return desired["spec"] != existing.get("spec") or any(
+        mapping(metadata(desired).get(key)) != mapping(metadata(existing).get(key)) for key in ("labels", "annotations")
     )
 
 
-def import_status(imported: ImportReport, present: Object, now: str) -> Object:
+def import_status(imported: ImportReport, existing: Object, now: str) -> Object:
     """Return the status of a ServiceImport."""
     ready = Condition("Ready", True, "Ready", f"the service resolves in {api.CLUSTERSET_DOMAIN}")
     if not imported["Headless"] and not imported["Addresses"]:
@@ -188,8 +189,8 @@ def import_status(imported: ImportReport, present: Object, now: str) -> Object:
             "service's IP family; if this persists, run `weave status`",
         )
     return {
-        "clusters": [{"cluster": name} for name in sorted(each["Name"] for each in imported["Clusters"])],
-        "conditions": _conditions(present, (ready,), now),
+        "clusters": [{"cluster": name} for name in sorted(exporter["Name"] for exporter in imported["Clusters"])],
+        "conditions": _conditions(existing, (ready,), now),
     }
 
 
@@ -203,12 +204,14 @@ def _conditions(value: Object, desired: Sequence[Condition], now: str) -> list[O
 
     A condition's `lastTransitionTime` changes only when the condition's `status` changes.
     """
-    found: dict[str, Object] = {
-        text(each.get("type")): each for each in map(mapping, sequence(mapping(value.get("status")).get("conditions")))
+    by_type: dict[str, Object] = {
+        text(condition.get("type")): condition
+        for condition in map(mapping, sequence(mapping(value.get("status")).get("conditions")))
     }
     for condition in desired:
-        before, status = found.get(condition.type, {}), str(condition.status)
-        found[condition.type] = _without_empty(
+        before = by_type.get(condition.type, {})
+        status = str(condition.status)
+        by_type[condition.type] = _without_empty(
             {
                 **condition._asdict(),
                 "status": status,
@@ -216,7 +219,7 @@ def _conditions(value: Object, desired: Sequence[Condition], now: str) -> list[O
                 "lastTransitionTime": before.get("lastTransitionTime") if before.get("status") == status else now,
             }
         )
-    return list(found.values())
+    return list(by_type.values())
 
 
 def _without_empty(values: Mapping[str, object]) -> dict[str, object]:

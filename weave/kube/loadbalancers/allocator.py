@@ -19,12 +19,12 @@ from weave.kube.config_map import ConfigMapKey
 from weave.kube.events import EventPoster
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer
-from weave.kube.loadbalancers.assignment import Decision, Record, assign, losers
-from weave.kube.loadbalancers.offer import Offer
+from weave.kube.loadbalancers.assignment import AllocationResult, Record, assign, services_losing_ips
+from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.loadbalancers.record import KEY, NAME, decode, encode
 from weave.kube.loadbalancers.requests import (
     LOAD_BALANCER,
-    Request,
+    IpRequest,
     addresses_of,
     read_requests,
     reserved_addresses,
@@ -32,11 +32,11 @@ from weave.kube.loadbalancers.requests import (
 )
 from weave.kube.loadbalancers.statuses import (
     StatusChange,
-    assigned,
-    failed,
-    grants,
+    additions,
+    assigned_event,
+    failed_event,
     status_patch,
-    unsupported,
+    unsupported_event,
     withdrawals,
 )
 from weave.kube.node.nodes import NodeView
@@ -64,12 +64,12 @@ def allocator_delay(node: str, nodes: Mapping[str, NodeView]) -> float | None:
     return eligible.index(node) * limits.ALLOCATOR_DELAY_S if node in eligible[: limits.MAX_ALLOCATORS] else None
 
 
-class Allocator:
+class ExternalIpAllocator:
     """Allocates external IPs and writes them to the status of services, if this node is one of the allocators."""
 
     def __init__(
         self,
-        offer: Offer,
+        pool_config: PoolConfig,
         node: str,
         namespace: str,
         client: KubeClient,
@@ -77,7 +77,7 @@ class Allocator:
         nodes: Informer[NodeView],
         events: EventPoster,
     ) -> None:
-        self._offer = offer
+        self._pool_config = pool_config
         self._node = node
         self._client = client
         self._services = services
@@ -121,23 +121,23 @@ class Allocator:
         if decision.record != before and not await self._record.write(encode(decision.record), stored.version):
             return False
         is_current = True
-        for change in grants(services, requests, decision):
+        for change in additions(services, requests, decision):
             if await self._set_status(services, change):
-                self._events.report(assigned(services[change.key]))
+                self._events.report(assigned_event(services[change.key]))
             else:
                 is_current = False
         if is_current:
             self._report(services, requests, decision)
         return is_current
 
-    async def _decide(self, services: _Services, before: Record) -> tuple[Mapping[str, Request], Decision]:
+    async def _decide(self, services: _Services, before: Record) -> tuple[Mapping[str, IpRequest], AllocationResult]:
         """Compute the allocations. Before releasing an IP, confirm the service's state with the API server."""
         confirmed: set[str] = set()
         while True:
-            requests = read_requests(services, takes_all=self._offer.takes_all)
-            reserved = reserved_addresses(services, takes_all=self._offer.takes_all)
-            decision = assign(requests, before, self._offer.ranges, self._offer.pools, reserved)
-            unconfirmed = set(losers(before, decision.record)) - confirmed
+            requests = read_requests(services, is_default_class=self._pool_config.is_default_class)
+            reserved = reserved_addresses(services, is_default_class=self._pool_config.is_default_class)
+            decision = assign(requests, before, self._pool_config.ranges, self._pool_config.pools, reserved)
+            unconfirmed = set(services_losing_ips(before, decision.record)) - confirmed
             if not unconfirmed:
                 return requests, decision
             for key in sorted(unconfirmed):
@@ -165,15 +165,16 @@ class Allocator:
         else:
             services.pop(key, None)
 
-    def _report(self, services: _Services, requests: Mapping[str, Request], decision: Decision) -> None:
+    def _report(self, services: _Services, requests: Mapping[str, IpRequest], decision: AllocationResult) -> None:
         """Create an event for each new allocation error or unsupported annotation; repeat it after `REPEAT_EVENT_S`."""
-        events = [(key, failed(key, services[key], error)) for key, error in decision.problems.items()]
+        events = [(key, failed_event(key, services[key], error)) for key, error in decision.problems.items()]
         events += [
-            (key, unsupported(services[key], names))
+            (key, unsupported_event(services[key], names))
             for key in sorted(requests.keys() - decision.foreign)
             if (names := unsupported_annotations(services[key]))
         ]
-        warnings, now = {(key, event.message): event for key, event in events}, trio.current_time()
+        warnings = {(key, event.message): event for key, event in events}
+        now = trio.current_time()
         self._reported = {
             warning: at
             for warning, at in self._reported.items()

@@ -10,27 +10,27 @@ from dataclasses import dataclass, field
 
 from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress
-from weave.kube.loadbalancers.offer import DEFAULT_POOL, POOLS_VARIABLE, VARIABLE, union
-from weave.kube.loadbalancers.requests import CROSS_NAMESPACE, SHARING, Request
+from weave.kube.loadbalancers.pool_config import DEFAULT_POOL, POOLS_VARIABLE, VARIABLE, union
+from weave.kube.loadbalancers.requests import CROSS_NAMESPACE, SHARING, IpRequest
 
 MAX_SERVICES = 5000
 """The maximum number of services with an external IP; their record must fit into a ConfigMap (1 MiB)."""
 
 
 @dataclass(frozen=True, slots=True)
-class Assignment:
+class IpAssignment:
     """The external IPs of one service."""
 
     uid: str
     addresses: tuple[IPAddress, ...]
 
 
-Record = Mapping[str, Assignment]
+Record = Mapping[str, IpAssignment]
 """The allocations, by service key."""
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class AllocationResult:
     """The result of an allocation pass: the external IPs of all services, and the allocation errors."""
 
     record: Record
@@ -41,21 +41,21 @@ class Decision:
 
 
 def assign(
-    requests: Mapping[str, Request],
+    requests: Mapping[str, IpRequest],
     record: Record,
     ranges: AddressRanges,
     pools: Mapping[str, AddressRanges] | None = None,
     reserved: Mapping[IPAddress, str] | None = None,
-) -> Decision:
+) -> AllocationResult:
     """Return the new IP allocations. `reserved` maps the IPs of other load balancers to their services."""
-    table = _Table(ranges, pools or {}, reserved or {})
+    table = _AllocationTable(ranges, pools or {}, reserved or {})
     foreign = {
         key: _foreign(request)
         for key, request in requests.items()
         if not request.is_explicit
         and key not in record
-        and request.present
-        and not any(address in table.ranges for address in request.present)
+        and request.current_ips
+        and not any(address in table.ranges for address in request.current_ips)
     }
     managed = sorted((request for request in requests.values() if request.key not in foreign), key=_age)
     for request in managed:
@@ -70,45 +70,45 @@ def assign(
                     request,
                     (
                         address
-                        for address in request.present
+                        for address in request.current_ips
                         if not any(_conflict(request, other) for other in recorded.get(address, ()))
                     ),
                 ),
             )
     problems: dict[str, str] = {}
-    for request in sorted(managed, key=lambda item: not item.requested):
+    for request in sorted(managed, key=lambda request: not request.requested):
         kept = table.release(request)
         chosen, problems[request.key] = _choose(table, request, kept)
         table.allocate(request, chosen)
     problems = foreign | {
         request.key: problem for request in managed if (problem := _describe(table, request, problems[request.key]))
     }
-    found = {
-        request.key: Assignment(request.uid, table.allocated[request.key])
+    assignments = {
+        request.key: IpAssignment(request.uid, table.allocated[request.key])
         for request in managed
         if table.allocated[request.key]
     }
-    return Decision(dict(sorted(found.items())), problems, frozenset(foreign))
+    return AllocationResult(dict(sorted(assignments.items())), problems, frozenset(foreign))
 
 
-def losers(before: Record, after: Record) -> list[str]:
+def services_losing_ips(before: Record, after: Record) -> list[str]:
     """Return the services that lose at least one external IP, sorted."""
     return sorted(
         key for key, old in before.items() if key not in after or not set(old.addresses) <= set(after[key].addresses)
     )
 
 
-def _age(request: Request) -> tuple[str, str]:
+def _age(request: IpRequest) -> tuple[str, str]:
     return request.created, request.key
 
 
-def _recorded(request: Request, record: Record) -> tuple[IPAddress, ...]:
+def _recorded(request: IpRequest, record: Record) -> tuple[IPAddress, ...]:
     """Return a service's IPs from the allocation record; ignore those of a deleted service with the same name."""
     entry = record.get(request.key)
     return entry.addresses if entry is not None and entry.uid == request.uid else ()
 
 
-class _Table:
+class _AllocationTable:
     """The working table of IP allocations during one allocation pass."""
 
     def __init__(
@@ -118,14 +118,14 @@ class _Table:
         self.pools = {"": ranges, DEFAULT_POOL: ranges, **pools}
         self.reserved = reserved
         self.allocated: dict[str, tuple[IPAddress, ...]] = {}
-        self.users: dict[IPAddress, dict[str, Request]] = {}
+        self.users: dict[IPAddress, dict[str, IpRequest]] = {}
 
-    def allocate(self, request: Request, addresses: tuple[IPAddress, ...]) -> None:
+    def allocate(self, request: IpRequest, addresses: tuple[IPAddress, ...]) -> None:
         self.allocated[request.key] = addresses
         for address in addresses:
             self.users.setdefault(address, {})[request.key] = request
 
-    def release(self, request: Request) -> tuple[IPAddress, ...]:
+    def release(self, request: IpRequest) -> tuple[IPAddress, ...]:
         """Release the IPs of a service, and return them."""
         addresses = self.allocated.pop(request.key)
         for address in addresses:
@@ -134,7 +134,7 @@ class _Table:
                 del self.users[address]
         return addresses
 
-    def not_offered(self, request: Request, address: IPAddress) -> str:
+    def outside_pool_error(self, request: IpRequest, address: IPAddress) -> str:
         """Return an error message if an IP is outside the pools that the service may use; otherwise an empty string."""
         if request.pool:
             pool = self.pools[request.pool]
@@ -144,28 +144,31 @@ class _Table:
         named = "" if self.ranges == self.pools[""] else f" or {POOLS_VARIABLE}"
         return f"the IP is not in {VARIABLE}{named} ({self.ranges or 'empty'})"
 
-    def conflict(self, request: Request, address: IPAddress) -> str:
+    def conflict(self, request: IpRequest, address: IPAddress) -> str:
         """Return the conflict between a service and the other users of an IP; empty if there is no conflict."""
         if address in self.reserved:
             return f"service {self.reserved[address]} of another load balancer uses the IP"
         others = (other for key, other in self.users.get(address, {}).items() if key != request.key)
         return next(filter(None, (_conflict(request, other) for other in others)), "")
 
-    def choose(self, request: Request, family: int) -> IPAddress | None:
+    def choose(self, request: IpRequest, family: int) -> IPAddress | None:
         """Return an allocated IP in the service's pool that the service can share, or else a free IP."""
         pool = self.pools[request.pool]
         shared = (
             address
             for address in self.users
-            if request.sharing and address.version == family and address in pool and not self.conflict(request, address)
+            if request.sharing_key
+            and address.version == family
+            and address in pool
+            and not self.conflict(request, address)
         )
         taken = self.users.keys() | self.reserved.keys() if self.reserved else self.users.keys()
         return min(shared, default=None) or pool.first_free(family, taken)
 
 
-def _conflict(request: Request, other: Request) -> str:
+def _conflict(request: IpRequest, other: IpRequest) -> str:
     """Return the conflict that prevents two services from sharing an IP; empty if there is no conflict."""
-    if not request.sharing or request.sharing != other.sharing:
+    if not request.sharing_key or request.sharing_key != other.sharing_key:
         return f"service {other.key} uses the IP; to share it, give both services the same value of {SHARING[0]}"
     if not (request.may_share_with(other) and other.may_share_with(request)):
         return (
@@ -182,13 +185,15 @@ def _conflict(request: Request, other: Request) -> str:
     return ""
 
 
-def _retainable(table: _Table, request: Request, addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
+def _retainable(table: _AllocationTable, request: IpRequest, addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
     """Return the IPs that a service can keep, at most one per IP family."""
     possible = {address.version: address for address in addresses if address in table.ranges}
     return tuple(possible[family] for family in request.families if family in possible)
 
 
-def _choose(table: _Table, request: Request, kept: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
+def _choose(
+    table: _AllocationTable, request: IpRequest, kept: tuple[IPAddress, ...]
+) -> tuple[tuple[IPAddress, ...], str]:
     """Return the IPs of a service, and the allocation error (empty if the request is satisfied)."""
     if request.problem:
         return kept, request.problem
@@ -199,17 +204,22 @@ def _choose(table: _Table, request: Request, kept: tuple[IPAddress, ...]) -> tup
         )
     if not kept and len(table.allocated) >= MAX_SERVICES:
         return (), f"limit of {MAX_SERVICES} services with an external IP reached"
-    found: list[IPAddress] = []
+    addresses: list[IPAddress] = []
     problems: list[str] = []
     for family in request.families:
         former = next(
-            (address for address in kept if address.version == family and not table.not_offered(request, address)), None
+            (
+                address
+                for address in kept
+                if address.version == family and not table.outside_pool_error(request, address)
+            ),
+            None,
         )
         requested = next((address for address in request.requested if address.version == family), None)
         why = (
             ""
             if requested is None or requested == former
-            else (table.not_offered(request, requested) or table.conflict(request, requested))
+            else (table.outside_pool_error(request, requested) or table.conflict(request, requested))
         )
         if why:
             return kept, f"cannot allocate {requested}: {why}"
@@ -217,13 +227,13 @@ def _choose(table: _Table, request: Request, kept: tuple[IPAddress, ...]) -> tup
         if address is None:
             problems.append(_exhausted(table, request.pool, family))
         else:
-            found.append(address)
-    if problems and (request.needs_all or not found):
+            addresses.append(address)
+    if problems and (request.requires_all_families or not addresses):
         return kept, problems[0]
-    return tuple(found), ""
+    return tuple(addresses), ""
 
 
-def _exhausted(table: _Table, pool: str, family: int) -> str:
+def _exhausted(table: _AllocationTable, pool: str, family: int) -> str:
     ranges = table.pools[pool]
     source = VARIABLE if ranges is table.pools[""] else f"the pool {pool} in {POOLS_VARIABLE}"
     if family not in ranges.families:
@@ -231,24 +241,25 @@ def _exhausted(table: _Table, pool: str, family: int) -> str:
     return f"no IPv{family} address is free in the range {ranges}; extend {source}"
 
 
-def _describe(table: _Table, request: Request, error: str) -> str:
+def _describe(table: _AllocationTable, request: IpRequest, error: str) -> str:
     """Return a service's allocation error and the conflicts over its IPs as one message; empty if there are none."""
     addresses = table.allocated[request.key]
     conflicts = [
         f"conflict over {address}: {why}" for address in addresses if (why := table.conflict(request, address))
     ]
     message = "; ".join(filter(None, (error, *conflicts)))
-    return f"{message}; the service keeps {_joined(addresses)}" if message and addresses else message
+    return f"{message}; the service keeps {_format_addresses(addresses)}" if message and addresses else message
 
 
-def _foreign(request: Request) -> str:
+def _foreign(request: IpRequest) -> str:
     namespace, _, name = request.key.partition("/")
     return (
-        f"the service has the IP {_joined(request.present)} from another load balancer, so weave ignores it; if "
+        f"the service has the IP {_format_addresses(request.current_ips)} from another load balancer, "
+        "so weave ignores it; if "
         f"you uninstalled that load balancer, clear the IP: kubectl -n {namespace} patch service {name} "
         """--subresource=status --type=merge -p '{"status":{"loadBalancer":null}}'"""
     )
 
 
-def _joined(addresses: Iterable[IPAddress]) -> str:
+def _format_addresses(addresses: Iterable[IPAddress]) -> str:
     return ", ".join(map(str, addresses))

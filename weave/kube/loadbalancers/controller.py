@@ -1,7 +1,7 @@
 """The agent's controller for services of type LoadBalancer.
 
 data flow                                                             runs on
-services ──> `Allocator` ──> status and events of the services        one agent, for the whole cluster
+services ──> `ExternalIpAllocator` ──> status and events of the services        one agent, for the whole cluster
 services, ready endpoints ──> the local router                        every agent
 IPs that the local router announces ──> events of the services        every agent
 """
@@ -18,11 +18,11 @@ from weave.kube.delta import Document, delta_messages
 from weave.kube.endpoint_slices import watch_slices
 from weave.kube.events import EventPoster
 from weave.kube.informer import Informer, Update
-from weave.kube.loadbalancers.allocator import Allocator, if_load_balancer
+from weave.kube.loadbalancers.allocator import ExternalIpAllocator, if_load_balancer
 from weave.kube.loadbalancers.destinations import destinations
-from weave.kube.loadbalancers.endpoints import Slice, read_slice
+from weave.kube.loadbalancers.endpoints import ParsedSlice, read_slice
 from weave.kube.loadbalancers.requests import addresses_of
-from weave.kube.loadbalancers.statuses import announced, not_announced
+from weave.kube.loadbalancers.statuses import announced_event, not_announced_event
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView, is_excluded
 from weave.kube.node.options import NodeOptions
@@ -34,7 +34,7 @@ COMPONENT = "weave-kube"
 IMPACT = "cannot sync LoadBalancer services to the router"
 
 
-class LoadBalancers:
+class LoadBalancerController:
     """Runs the external IP allocator, and sends the local router the services that have external IPs."""
 
     def __init__(
@@ -52,7 +52,7 @@ class LoadBalancers:
         self._nodes = nodes
         self._events = EventPoster(client, COMPONENT, options.node)
         self._services = Informer(if_load_balancer)
-        self._slices = Informer(read_slice, index=lambda each: each.service)
+        self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service)
         self._desired: dict[str, Document] | None = None
         """The cached documents of the services; None after a service or one of its endpoints has changed."""
         self._sent: dict[str, Document] | None = None
@@ -75,11 +75,17 @@ class LoadBalancers:
     async def run(self) -> None:
         """Run until cancelled. If no address pool is configured, only clear the router's LoadBalancer services."""
         options = self._options
-        if not options.external.all_ranges:
+        if not options.external_pools.all_ranges:
             await retry_until_done("load-balancers", self._clear, impact=IMPACT)
             return
-        allocator = Allocator(
-            options.external, options.node, options.namespace, self._client, self._services, self._nodes, self._events
+        allocator = ExternalIpAllocator(
+            options.external_pools,
+            options.node,
+            options.namespace,
+            self._client,
+            self._services,
+            self._nodes,
+            self._events,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._events.run)
@@ -88,9 +94,9 @@ class LoadBalancers:
             nursery.start_soon(partial(list_and_watch, self._client, SERVICES, self._services.apply, rng=self._rng))
             nursery.start_soon(watch_slices, self._client, self._slices.apply, self._rng)
 
-    def _slices_changed(self, updates: Sequence[Update[Slice]]) -> None:
+    def _slices_changed(self, updates: Sequence[Update[ParsedSlice]]) -> None:
         services = self._services.snapshot()
-        if any(each.service in services for update in updates for each in update.values):
+        if any(endpoint_slice.service in services for update in updates for endpoint_slice in update.values):
             self._invalidate()
 
     def _nodes_changed(self, _updates: Sequence[Update[NodeView]]) -> None:
@@ -128,16 +134,17 @@ class LoadBalancers:
 
     def _documents(self, services: Mapping[str, Object]) -> dict[str, Document]:
         options = self._options
-        documents = destinations(services, self._slices.lookup, options.external, options.ranges)
+        documents = destinations(services, self._slices.lookup, options.external_pools, options.ranges)
         exclusion = {"excluded": [options.node]} if self._is_excluded else {}
         return {key: {**document, **exclusion} for key, document in documents.items()}
 
     def _report_announced(self, services: Mapping[str, Object], addresses: frozenset[str]) -> None:
         """Create an event on each service whose IP this node has started to announce."""
-        new, self._announced = addresses - self._announced, addresses
+        new = addresses - self._announced
+        self._announced = addresses
         for service in services.values() if new else ():
             if any(str(address) in new for address in addresses_of(service)):
-                self._events.report(announced(service, self._options.node, str(trio.current_time())))
+                self._events.report(announced_event(service, self._options.node, str(trio.current_time())))
 
     def _report_unannounced(self, services: Mapping[str, Object], reasons: Mapping[str, str]) -> None:
         """Create an event on each service whose external IP no node has been able to announce for `UNANNOUNCED_S`."""
@@ -147,4 +154,4 @@ class LoadBalancers:
             for address in set(map(str, addresses_of(service))) & reasons.keys():
                 if now - self._unannounced_since[address] >= limits.UNANNOUNCED_S:
                     self._unannounced_since[address] = now + limits.REPEAT_EVENT_S
-                    self._events.report(not_announced(service, address, reasons[address]))
+                    self._events.report(not_announced_event(service, address, reasons[address]))

@@ -18,8 +18,8 @@ from contextlib import suppress
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.kube.delta import Document
-from weave.kube.loadbalancers.endpoints import Endpoint, Slice
-from weave.kube.loadbalancers.offer import Offer
+from weave.kube.loadbalancers.endpoints import ParsedSlice, SliceEndpoint
+from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.loadbalancers.requests import LOCAL, Port, addresses_of, is_managed, port_of
 from weave.kube.resource import Object, mapping, metadata, sequence, text
 
@@ -31,19 +31,23 @@ PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
 
 def destinations(
-    services: Mapping[str, Object], slices: Callable[[str], Sequence[Slice]], offer: Offer, pods: Sequence[IPNetwork]
+    services: Mapping[str, Object],
+    slices: Callable[[str], Sequence[ParsedSlice]],
+    pool_config: PoolConfig,
+    pods: Sequence[IPNetwork],
 ) -> dict[str, Document]:
     """Return each service's IPs and backends. The oldest service wins a port conflict on a shared IP."""
-    found: dict[str, Document] = {}
+    documents: dict[str, Document] = {}
     used: defaultdict[IPAddress, set[Port]] = defaultdict(set)
     for key in sorted(services, key=lambda key: (text(metadata(services[key]).get("creationTimestamp")), key)):
-        service, addresses = services[key], addresses_of(services[key])
+        service = services[key]
+        addresses = addresses_of(services[key])
         taken = {port for address in addresses for port in used[address]}
-        if (document := destination(key, service, slices(key), offer, pods, taken=taken)) is not None:
-            found[key] = document
+        if (document := destination(key, service, slices(key), pool_config, pods, taken=taken)) is not None:
+            documents[key] = document
             for address in addresses:
                 used[address].update(map(port_of, _free_ports(service, taken)))
-    return found
+    return documents
 
 
 def _free_ports(service: Object, taken: Collection[Port]) -> list[Object]:
@@ -54,8 +58,8 @@ def _free_ports(service: Object, taken: Collection[Port]) -> list[Object]:
 def destination(
     key: str,
     service: Object,
-    slices: Sequence[Slice],
-    offer: Offer,
+    slices: Sequence[ParsedSlice],
+    pool_config: PoolConfig,
     pods: Iterable[IPNetwork],
     *,
     taken: Collection[Port] = (),
@@ -64,12 +68,13 @@ def destination(
 
     The ports in `taken`, which an older service uses on a shared IP, are omitted.
     """
-    addresses = [str(address) for address in addresses_of(service) if address in offer.all_ranges]
-    if not addresses or not is_managed(service, takes_all=offer.takes_all):
+    addresses = [str(address) for address in addresses_of(service) if address in pool_config.all_ranges]
+    if not addresses or not is_managed(service, is_default_class=pool_config.is_default_class):
         return None
     spec = mapping(service.get("spec"))
-    networks, endpoints = tuple(pods), [endpoint for each in slices for endpoint in each.endpoints]
-    on_host = {item for item in endpoints if not any(item.address in network for network in networks)}
+    networks = tuple(pods)
+    endpoints = [endpoint for endpoint_slice in slices for endpoint in endpoint_slice.endpoints]
+    on_host = {endpoint for endpoint in endpoints if not any(endpoint.address in network for network in networks)}
     sources = sequence(spec.get("loadBalancerSourceRanges"))
     ports = _ports(_free_ports(service, taken), slices, on_host)
     return {
@@ -90,10 +95,10 @@ def _networks(sources: Iterable[object]) -> Iterator[str]:
             yield str(ip_network(text(source).strip(), strict=False))
 
 
-def _ports(ports: Sequence[Object], slices: Sequence[Slice], on_host: set[Endpoint]) -> list[Document]:
+def _ports(ports: Sequence[Object], slices: Sequence[ParsedSlice], on_host: set[SliceEndpoint]) -> list[Document]:
     most = max(1, MAX_BACKENDS // max(1, len(ports)))
     while True:
-        found: list[Document] = [
+        documents: list[Document] = [
             {
                 "port": port.get("port"),
                 "protocol": PROTOCOLS[protocol],
@@ -102,24 +107,33 @@ def _ports(ports: Sequence[Object], slices: Sequence[Slice], on_host: set[Endpoi
             for port in ports
             if (protocol := text(port.get("protocol")) or "TCP") in PROTOCOLS
         ]
-        if most == 1 or len(json.dumps(found)) <= MAX_PORTS_BYTES:
-            return found
+        if most == 1 or len(json.dumps(documents)) <= MAX_PORTS_BYTES:
+            return documents
         most = most * 3 // 4
 
 
-def _backends(port: tuple[str, str], slices: Sequence[Slice], most: int, on_host: set[Endpoint]) -> list[Document]:
+def _backends(
+    port: tuple[str, str], slices: Sequence[ParsedSlice], max_backends: int, on_host: set[SliceEndpoint]
+) -> list[Document]:
     """Return the backends of a port, grouped by node and target port."""
-    numbers = {endpoint: each.ports[port] for each in slices if port in each.ports for endpoint in each.endpoints}
-    found: defaultdict[tuple[str, int, bool], list[str]] = defaultdict(list)
-    for endpoint in _eligible(numbers)[:most]:
-        found[endpoint.node, numbers[endpoint], endpoint in on_host].append(str(endpoint.address))
+    numbers = {
+        endpoint: endpoint_slice.ports[port]
+        for endpoint_slice in slices
+        if port in endpoint_slice.ports
+        for endpoint in endpoint_slice.endpoints
+    }
+    groups: defaultdict[tuple[str, int, bool], list[str]] = defaultdict(list)
+    for endpoint in _eligible(numbers)[:max_backends]:
+        groups[endpoint.node, numbers[endpoint], endpoint in on_host].append(str(endpoint.address))
     return [
         {"node": node, "port": number, "addresses": addresses, **({"host": True} if is_on_host else {})}
-        for (node, number, is_on_host), addresses in sorted(found.items())
+        for (node, number, is_on_host), addresses in sorted(groups.items())
     ]
 
 
-def _eligible(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+def _eligible(endpoints: Iterable[SliceEndpoint]) -> list[SliceEndpoint]:
     """Return the ready endpoints; if none is ready, return the terminating endpoints that are still serving."""
-    every = sorted(endpoints, key=lambda item: (item.address.version, item.address.packed))
-    return [item for item in every if item.is_ready] or [item for item in every if item.is_terminating]
+    every = sorted(endpoints, key=lambda endpoint: (endpoint.address.version, endpoint.address.packed))
+    return [endpoint for endpoint in every if endpoint.is_ready] or [
+        endpoint for endpoint in every if endpoint.is_terminating
+    ]

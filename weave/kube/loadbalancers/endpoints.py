@@ -11,7 +11,7 @@ NODE_OF_ENDPOINT = "kubernetes.io/hostname"
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
+class SliceEndpoint:
     """One address of a pod."""
 
     address: IPAddress
@@ -24,32 +24,32 @@ class Endpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Slice:
+class ParsedSlice:
     """A parsed EndpointSlice: endpoints that share the same ports."""
 
     service: str
     ports: dict[tuple[str, str], int]
     """The target ports, by name and protocol of the service port."""
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[SliceEndpoint, ...]
 
 
-def read_slice(value: Object) -> Slice:
+def read_slice(value: Object) -> ParsedSlice:
     """Parse the ports and endpoints of an EndpointSlice."""
     ports = {
         (text(port.get("name")), text(port.get("protocol")) or "TCP"): number
         for port in map(mapping, sequence(value.get("ports")))
         if isinstance(number := port.get("port"), int)
     }
-    return Slice(service_of(value), ports, tuple(_endpoints(map(mapping, sequence(value.get("endpoints"))))))
+    return ParsedSlice(service_of(value), ports, tuple(_endpoints(map(mapping, sequence(value.get("endpoints"))))))
 
 
-def _endpoints(values: Iterable[Object]) -> Iterator[Endpoint]:
+def _endpoints(values: Iterable[Object]) -> Iterator[SliceEndpoint]:
     for value in values:
         address = text(next(iter(sequence(value.get("addresses"))), ""))  # further addresses belong to the same pod
         conditions = mapping(value.get("conditions"))
         node = text(value.get("nodeName")) or text(mapping(value.get("topology")).get(NODE_OF_ENDPOINT))
         if is_address(address):
-            yield Endpoint(
+            yield SliceEndpoint(
                 parse_address(address),
                 node,
                 is_ready=conditions.get("ready") is not False,

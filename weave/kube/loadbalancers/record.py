@@ -8,7 +8,7 @@ import json
 
 from weave.addresses import parse_address
 from weave.errors import LocalError
-from weave.kube.loadbalancers.assignment import Assignment, Record
+from weave.kube.loadbalancers.assignment import IpAssignment, Record
 from weave.kube.resource import mapping, text
 
 NAME = "weave-load-balancers"
@@ -23,17 +23,17 @@ def encode(record: Record) -> str:
     )
 
 
-def decode(content: str) -> dict[str, Assignment]:
+def decode(content: str) -> dict[str, IpAssignment]:
     """Parse the record of which external IPs are allocated to which services, skipping invalid entries."""
     try:
         document = mapping(json.loads(content)) if content else {}
     except (ValueError, RecursionError):
         return {}
-    found = {}
+    assignments = {}
     for key, value in document.items():
         uid, *addresses = text(value).split() or [""]
         try:
-            found[key] = Assignment(uid, tuple(map(parse_address, addresses)))
+            assignments[key] = IpAssignment(uid, tuple(map(parse_address, addresses)))
         except LocalError:
             continue
-    return found
+    return assignments

@@ -45,7 +45,7 @@ Port = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class IpRequest:
     """One service that needs external IPs."""
 
     key: str
@@ -56,10 +56,10 @@ class Request:
     """The service sets weave's `loadBalancerClass`. A service without a class may belong to another load balancer."""
     families: tuple[int, ...]
     """The IP families of the service, the primary family first."""
-    needs_all: bool
+    requires_all_families: bool
     """The service requires dual stack: it gets no IP unless both IP families can be allocated."""
     requested: tuple[IPAddress, ...]
-    sharing: str
+    sharing_key: str
     """Services with the same sharing key may share an IP; empty disables sharing."""
     sharing_namespaces: frozenset[str]
     """The namespaces whose services may share the IP. Only Cilium's sharing key is limited to some namespaces."""
@@ -68,46 +68,51 @@ class Request:
     ports: frozenset[Port]
     local_pods: str
     """The pod selector if externalTrafficPolicy is Local; otherwise empty."""
-    present: tuple[IPAddress, ...]
+    current_ips: tuple[IPAddress, ...]
     """The IPs in the service's status."""
     problem: str = ""
     """The reason why the request is invalid; empty if it is valid."""
 
-    def may_share_with(self, other: "Request") -> bool:
+    def may_share_with(self, other: "IpRequest") -> bool:
         """Return whether this service allows sharing its IP with the namespace of another service."""
         return not self.sharing_namespaces.isdisjoint((ANY_NAMESPACE, other.key.partition("/")[0]))
 
 
-def read_requests(services: Mapping[str, Object], *, takes_all: bool) -> dict[str, Request]:
+def read_requests(services: Mapping[str, Object], *, is_default_class: bool) -> dict[str, IpRequest]:
     """Map each service that weave load-balances to its request for external IPs.
 
-    With `takes_all`, weave also load-balances the LoadBalancer services that have no `loadBalancerClass`.
+    With `is_default_class`, weave also load-balances the LoadBalancer services that have no `loadBalancerClass`.
     """
-    return {key: _read(key, service) for key, service in services.items() if is_managed(service, takes_all=takes_all)}
+    return {
+        key: _read(key, service)
+        for key, service in services.items()
+        if is_managed(service, is_default_class=is_default_class)
+    }
 
 
-def is_managed(service: Object, *, takes_all: bool) -> bool:
+def is_managed(service: Object, *, is_default_class: bool) -> bool:
     """Return whether weave is the load balancer of a service."""
     spec = mapping(service.get("spec"))
     name = text(spec.get("loadBalancerClass"))
-    return spec.get("type") == LOAD_BALANCER and (name == WEAVE_CLASS or (takes_all and not name))
+    return spec.get("type") == LOAD_BALANCER and (name == WEAVE_CLASS or (is_default_class and not name))
 
 
 def addresses_of(service: Object) -> tuple[IPAddress, ...]:
     """Return the addresses in the status of a service."""
     ingress = sequence(mapping(mapping(service.get("status")).get("loadBalancer")).get("ingress"))
-    found = (text(mapping(each).get("ip")) for each in ingress)
-    return tuple(parse_address(item) for item in found if is_address(item))
+    texts = (text(mapping(entry).get("ip")) for entry in ingress)
+    return tuple(parse_address(address_text) for address_text in texts if is_address(address_text))
 
 
-def reserved_addresses(services: Mapping[str, Object], *, takes_all: bool) -> dict[IPAddress, str]:
+def reserved_addresses(services: Mapping[str, Object], *, is_default_class: bool) -> dict[IPAddress, str]:
     """Map each IP that a service of another load balancer uses or requests to that service."""
     others = [
         _read(key, service)
         for key, service in sorted(services.items())
-        if mapping(service.get("spec")).get("type") == LOAD_BALANCER and not is_managed(service, takes_all=takes_all)
+        if mapping(service.get("spec")).get("type") == LOAD_BALANCER
+        and not is_managed(service, is_default_class=is_default_class)
     ]
-    return {address: other.key for other in others for address in (*other.present, *other.requested)}
+    return {address: other.key for other in others for address in (*other.current_ips, *other.requested)}
 
 
 def unsupported_annotations(service: Object) -> list[str]:
@@ -119,28 +124,31 @@ def unsupported_annotations(service: Object) -> list[str]:
     )
 
 
-def _read(key: str, service: Object) -> Request:
-    meta, spec = metadata(service), mapping(service.get("spec"))
+def _read(key: str, service: Object) -> IpRequest:
+    meta = metadata(service)
+    spec = mapping(service.get("spec"))
     annotations = mapping(meta.get("annotations"))
     families = _families(spec)
     try:
-        requested, problem = _requested(annotations, spec, families), ""
+        requested = _requested(annotations, spec, families)
+        problem = ""
     except LocalError as exc:
-        requested, problem = (), str(exc)
-    return Request(
+        requested = ()
+        problem = str(exc)
+    return IpRequest(
         key,
         text(meta.get("uid")),
         text(meta.get("creationTimestamp")),
         is_explicit=spec.get("loadBalancerClass") == WEAVE_CLASS,
         families=families,
-        needs_all=spec.get("ipFamilyPolicy") != "PreferDualStack",
+        requires_all_families=spec.get("ipFamilyPolicy") != "PreferDualStack",
         requested=requested,
-        sharing=_first(annotations, SHARING)[1],
+        sharing_key=_first(annotations, SHARING)[1],
         sharing_namespaces=_sharing_namespaces(key, annotations),
         pool=_first(annotations, POOL)[1].lower(),
         ports=frozenset(port for port in map(port_of, map(mapping, sequence(spec.get("ports")))) if port[1]),
         local_pods=_selector(spec) if spec.get("externalTrafficPolicy") == LOCAL else "",
-        present=addresses_of(service),
+        current_ips=addresses_of(service),
         problem=problem,
     )
 
@@ -166,20 +174,21 @@ def port_of(port: Object) -> Port:
 def _requested(annotations: Object, spec: Object, families: tuple[int, ...]) -> tuple[IPAddress, ...]:
     source, value = _first(annotations, ADDRESSES)
     if not value:
-        source, value = "spec.loadBalancerIP", text(spec.get("loadBalancerIP"))
+        source = "spec.loadBalancerIP"
+        value = text(spec.get("loadBalancerIP"))
     try:
-        found = tuple(parse_address(item) for item in value.split(",") if item.strip())
+        addresses = tuple(parse_address(address_text) for address_text in value.split(",") if address_text.strip())
     except LocalError as exc:
         raise LocalError(f"{source}: {exc}") from exc
-    if len({address.version for address in found}) < len(found):
-        raise LocalError(f"{source}: at most one IP per family is allowed, but {len(found)} are listed: {value}")
-    for address in found:
+    if len({address.version for address in addresses}) < len(addresses):
+        raise LocalError(f"{source}: at most one IP per family is allowed, but {len(addresses)} are listed: {value}")
+    for address in addresses:
         if address.version not in families:
             raise LocalError(
                 f"{source}: {address} is an IPv{address.version} address, but ipFamilies of the service "
                 f"has no IPv{address.version}"
             )
-    return found
+    return addresses
 
 
 def _first(annotations: Object, names: tuple[str, ...]) -> tuple[str, str]:

@@ -8,11 +8,13 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress
 from weave.kube.events import Event
-from weave.kube.loadbalancers.assignment import Decision, Record
-from weave.kube.loadbalancers.requests import Request, addresses_of
+from weave.kube.loadbalancers.assignment import AllocationResult, Record
+from weave.kube.loadbalancers.requests import IpRequest, addresses_of
 from weave.kube.resource import Object, metadata, text, version_of
 
-ASSIGNED, FAILED, ANNOUNCED = "IPAllocated", "AllocationFailed", "nodeAssigned"
+ASSIGNED = "IPAllocated"
+FAILED = "AllocationFailed"
+ANNOUNCED = "nodeAssigned"
 NOT_ANNOUNCED = "AddressNotAnnounced"
 """The event reason for an IP that no node announces. MetalLB has no equivalent."""
 UNSUPPORTED = "UnsupportedAnnotation"
@@ -27,14 +29,14 @@ class StatusChange:
 
 
 def withdrawals(
-    services: Mapping[str, Object], requests: Mapping[str, Request], before: Record, decision: Decision
+    services: Mapping[str, Object], requests: Mapping[str, IpRequest], before: Record, decision: AllocationResult
 ) -> list[StatusChange]:
     """Return the status updates that remove external IPs from services.
 
-    The caller applies these updates before those of `grants`, so that an IP never moves to a service while another
+    The caller applies these updates before those of `additions`, so that an IP never moves to a service while another
     service still lists it.
     """
-    found = []
+    changes = []
     for key, service in sorted(services.items()):
         present = addresses_of(service)
         if key in requests:
@@ -45,24 +47,26 @@ def withdrawals(
             continue
         left = tuple(address for address in present if address in kept)
         if left != present:
-            found.append(StatusChange(key, left))
-    return found
+            changes.append(StatusChange(key, left))
+    return changes
 
 
-def grants(services: Mapping[str, Object], requests: Mapping[str, Request], decision: Decision) -> list[StatusChange]:
+def additions(
+    services: Mapping[str, Object], requests: Mapping[str, IpRequest], decision: AllocationResult
+) -> list[StatusChange]:
     """Return the status updates that add external IPs to services."""
-    found = []
+    changes = []
     for key in sorted(requests):
         present = addresses_of(services[key])
         desired = _desired_ips(key, present, decision)
         if desired != present:
-            found.append(StatusChange(key, desired))
-    return found
+            changes.append(StatusChange(key, desired))
+    return changes
 
 
-def _desired_ips(key: str, present: tuple[IPAddress, ...], decision: Decision) -> tuple[IPAddress, ...]:
+def _desired_ips(key: str, current_ips: tuple[IPAddress, ...], decision: AllocationResult) -> tuple[IPAddress, ...]:
     if key in decision.foreign:
-        return present
+        return current_ips
     return decision.record[key].addresses if key in decision.record else ()
 
 
@@ -75,25 +79,25 @@ def status_patch(service: Object, addresses: tuple[IPAddress, ...]) -> Object:
     }
 
 
-def assigned(service: Object) -> Event:
+def assigned_event(service: Object) -> Event:
     """Return the event that reports the IPs allocated to a service."""
     listed = ", ".join(f'"{address}"' for address in addresses_of(service))
     return Event(service, ASSIGNED, f"Assigned IP [{listed}]", is_normal=True, nonce=version_of(service))
 
 
-def announced(service: Object, node: str, nonce: str) -> Event:
+def announced_event(service: Object, node: str, nonce: str) -> Event:
     """Return the event that reports which node now announces the IP of a service."""
     return Event(
         service, ANNOUNCED, f'announcing from node "{node}" with protocol "layer2"', is_normal=True, nonce=nonce
     )
 
 
-def not_announced(service: Object, address: str, why: str) -> Event:
+def not_announced_event(service: Object, address: str, reason: str) -> Event:
     """Return the event that reports why no node announces an IP of a service."""
-    return Event(service, NOT_ANNOUNCED, f"no node announces {address} ({why})")
+    return Event(service, NOT_ANNOUNCED, f"no node announces {address} ({reason})")
 
 
-def unsupported(service: Object, annotations: Sequence[str]) -> Event:
+def unsupported_event(service: Object, annotations: Sequence[str]) -> Event:
     """Return the event that lists a service's unsupported annotations from other load balancers."""
     return Event(
         service,
@@ -102,6 +106,6 @@ def unsupported(service: Object, annotations: Sequence[str]) -> Event:
     )
 
 
-def failed(key: str, service: Object, why: str) -> Event:
+def failed_event(key: str, service: Object, reason: str) -> Event:
     """Return the event that reports why the allocation for a service failed."""
-    return Event(service, FAILED, f'Failed to allocate IP for "{key}": {why}')
+    return Event(service, FAILED, f'Failed to allocate IP for "{key}": {reason}')

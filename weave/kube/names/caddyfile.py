@@ -20,7 +20,7 @@ class BadCorefile(RemoteError):  # noqa: N818 - the name describes the input
 
 
 @dataclass(frozen=True, slots=True)
-class Token:
+class CorefileToken:
     """One token, with its offsets and line number."""
 
     text: str
@@ -51,19 +51,19 @@ def server_blocks(text: str) -> list[ServerBlock]:
     """Return the server blocks of a Corefile; raise `BadCorefile` if it is invalid."""
     tokens = list(_tokens(text))
     blocks = []
-    at = 0
-    while at < len(tokens):
-        if tokens[at].text == "import":
-            at = _end_of_line(tokens, at)
+    index = 0
+    while index < len(tokens):
+        if tokens[index].text == "import":
+            index = _end_of_line(tokens, index)
             continue
-        opening = _opening(tokens, at)
+        opening = _opening(tokens, index)
         closing = _closing(tokens, opening)
-        keys = tuple(key for token in tokens[at:opening] for key in token.text.split(",") if key)
+        keys = tuple(key for token in tokens[index:opening] for key in token.text.split(",") if key)
         if not keys:
-            raise BadCorefile(f"line {tokens[at].line} has a server block without a zone")
+            raise BadCorefile(f"line {tokens[index].line} has a server block without a zone")
         directives = tuple(_directives(tokens[opening + 1 : closing]))
-        blocks.append(ServerBlock(keys, directives, tokens[at].start, tokens[closing].end))
-        at = closing + 1
+        blocks.append(ServerBlock(keys, directives, tokens[index].start, tokens[closing].end))
+        index = closing + 1
     return blocks
 
 
@@ -74,34 +74,35 @@ def imports(text: str) -> list[str]:
     return [token.text for token in outside if token.text != "import"]
 
 
-def _tokens(text: str) -> Iterator[Token]:
-    line, counted = 1, 0
+def _tokens(text: str) -> Iterator[CorefileToken]:
+    line = 1
+    counted = 0
     for match in _TOKEN.finditer(text):
         line += text.count("\n", counted, match.start())
         counted = match.start()
         if match.lastgroup != "comment":
-            yield Token(match.group(), match.start(), match.end(), line)
+            yield CorefileToken(match.group(), match.start(), match.end(), line)
 
 
-def _end_of_line(tokens: Sequence[Token], at: int) -> int:
-    end = at + 1
-    while end < len(tokens) and tokens[end].line == tokens[at].line:
+def _end_of_line(tokens: Sequence[CorefileToken], index: int) -> int:
+    end = index + 1
+    while end < len(tokens) and tokens[end].line == tokens[index].line:
         end += 1
     return end
 
 
-def _opening(tokens: Sequence[Token], at: int) -> int:
-    """Return the token index of the opening brace of the server block that starts at token `at`."""
-    for here in range(at, len(tokens)):
+def _opening(tokens: Sequence[CorefileToken], index: int) -> int:
+    """Return the token index of the opening brace of the server block that starts at token `index`."""
+    for here in range(index, len(tokens)):
         if tokens[here].text == "{":
             return here
         ends_line = here + 1 == len(tokens) or tokens[here + 1].line != tokens[here].line
         if ends_line and not tokens[here].text.endswith(","):
             break
-    raise BadCorefile(f"the server block in line {tokens[at].line} has no braces")
+    raise BadCorefile(f"the server block in line {tokens[index].line} has no braces")
 
 
-def _closing(tokens: Sequence[Token], opening: int) -> int:
+def _closing(tokens: Sequence[CorefileToken], opening: int) -> int:
     depth = 0
     for here in range(opening, len(tokens)):
         depth += (tokens[here].text == "{") - (tokens[here].text == "}")
@@ -110,22 +111,22 @@ def _closing(tokens: Sequence[Token], opening: int) -> int:
     raise BadCorefile(f"the opening brace in line {tokens[opening].line} is never closed")
 
 
-def _directives(tokens: Sequence[Token]) -> Iterator[Directive]:
-    at = 0
-    while at < len(tokens):
-        end = _end_of_line(tokens, at)
-        if tokens[end - 1].text != "{" or end - at == 1:
-            yield Directive(tuple(token.text for token in tokens[at:end]))
-            at = end
+def _directives(tokens: Sequence[CorefileToken]) -> Iterator[Directive]:
+    index = 0
+    while index < len(tokens):
+        end = _end_of_line(tokens, index)
+        if tokens[end - 1].text != "{" or end - index == 1:
+            yield Directive(tuple(token.text for token in tokens[index:end]))
+            index = end
             continue
         closing = _closing(tokens, end - 1)
-        yield Directive(tuple(token.text for token in tokens[at : end - 1]), tuple(_lines(tokens[end:closing])))
-        at = closing + 1
+        yield Directive(tuple(token.text for token in tokens[index : end - 1]), tuple(_lines(tokens[end:closing])))
+        index = closing + 1
 
 
-def _lines(tokens: Sequence[Token]) -> Iterator[tuple[str, ...]]:
-    at = 0
-    while at < len(tokens):
-        end = _end_of_line(tokens, at)
-        yield tuple(token.text for token in tokens[at:end])
-        at = end
+def _lines(tokens: Sequence[CorefileToken]) -> Iterator[tuple[str, ...]]:
+    index = 0
+    while index < len(tokens):
+        end = _end_of_line(tokens, index)
+        yield tuple(token.text for token in tokens[index:end])
+        index = end

@@ -125,7 +125,7 @@ class StubZoneController:
             if self._account.client is None:
                 raise
             try:
-                await self._remove(self._editor.acting_as(self._account.client))
+                await self._remove(self._editor.with_client(self._account.client))
             except ApiFailure as failure:
                 if failure.status not in DENIED:
                     raise
@@ -218,7 +218,11 @@ class ClusterServices:
         self._sent: dict[tuple[str, int], dict[str, Document]] = {}
         """The service documents that were sent to the router, keyed by the router's incarnation."""
         self.services.subscribe(lambda updates: self._evict(update.key for update in updates))
-        self.slices.subscribe(lambda updates: self._evict(service_of(each) for one in updates for each in one.values))
+        self.slices.subscribe(
+            lambda updates: self._evict(
+                service_of(endpoint_slice) for update in updates for endpoint_slice in update.values
+            )
+        )
 
     async def run(self, client: KubeClient, rng: random.Random) -> None:
         """Watch services and EndpointSlices, and sync them to the router's DNS, until cancelled."""

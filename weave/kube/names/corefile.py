@@ -51,13 +51,13 @@ class StubZone:
     """CoreDNS also forwards `clusterset.local`."""
 
 
-def with_stub_zone(corefile: str, stub: StubZone, others: Iterable[str] = ()) -> str:
+def with_stub_zone(corefile: str, stub: StubZone, imported_files: Iterable[str] = ()) -> str:
     """Return the Corefile with the stub zone added; raise `BadCorefile` if it cannot be parsed.
 
-    `others` are the contents of the files that the Corefile may import.
+    `imported_files` are the contents of the files that the Corefile may import.
     """
     rest = without_stub_zone(corefile, stub)
-    return _section(rest, stub, _served(rest, others)) + rest
+    return _section(rest, stub, _served_zones(rest, imported_files)) + rest
 
 
 def without_stub_zone(corefile: str, stub: StubZone) -> str:
@@ -70,9 +70,9 @@ def without_stub_zone(corefile: str, stub: StubZone) -> str:
     return rest
 
 
-def custom_file(corefile: str, stub: StubZone, others: Iterable[str] = ()) -> str:
-    """Return the stub zone as a file for the Corefile to import; `others` are the other imported files."""
-    return _section(corefile, stub, _served(corefile, others))
+def custom_file(corefile: str, stub: StubZone, imported_files: Iterable[str] = ()) -> str:
+    """Return the stub zone as a file for the Corefile to import; `imported_files` are the other imported files."""
+    return _section(corefile, stub, _served_zones(corefile, imported_files))
 
 
 def imports_custom_servers(corefile: str) -> bool:
@@ -91,13 +91,13 @@ def reverse_zones(network: IPNetwork) -> list[str]:
 # --- the generated lines---------------------------------------------------------------------------------------------
 
 
-def _section(corefile: str, stub: StubZone, served: Collection[_Site]) -> str:
+def _section(corefile: str, stub: StubZone, served_zones: Collection[_Site]) -> str:
     """Return the stub zone's server block; empty if the Corefile already serves all of weave's zones."""
     main = _main_block(server_blocks(corefile))
-    port = _DEFAULT_PORT if main is None else _site(main.keys[0])[1]
+    port = _DEFAULT_PORT if main is None else _parse_block_key(main.keys[0])[1]
     domains = [stub.domain, *([CLUSTERSET_DOMAIN] if stub.has_clusterset else [])]
     zones = domains, [zone for range_ in stub.ranges for zone in reverse_zones(range_)]
-    names, addresses = ([zone for zone in part if (zone, port) not in served] for part in zones)
+    names, addresses = ([zone for zone in part if (zone, port) not in served_zones] for part in zones)
     common = ["errors", *_bind(main)]
     forward = [f"forward . {' '.join(stub.servers)} {{", "    policy sequential", "    health_check 0.5s", "}"]
     lines = [
@@ -132,28 +132,29 @@ def _bind(main: ServerBlock | None) -> Iterator[str]:
 
 
 def _named(block: ServerBlock | None, name: str) -> list[Directive]:
-    return [] if block is None else [each for each in block.directives if each.tokens[0] == name]
+    return [] if block is None else [directive for directive in block.directives if directive.tokens[0] == name]
 
 
 def _main_block(blocks: Iterable[ServerBlock]) -> ServerBlock | None:
     """Return the block with the `kubernetes` plugin, or else the block for the root zone."""
-    found = [block for block in blocks if _named(block, "kubernetes") and not block.keys[0].startswith("(")]
-    return found[0] if found else next((b for b in blocks if _site(b.keys[0])[0] == ""), None)
+    candidates = [block for block in blocks if _named(block, "kubernetes") and not block.keys[0].startswith("(")]
+    return candidates[0] if candidates else next((b for b in blocks if _parse_block_key(b.keys[0])[0] == ""), None)
 
 
-def _served(corefile: str, others: Iterable[str]) -> set[_Site]:
+def _served_zones(corefile: str, imported_files: Iterable[str]) -> set[_Site]:
     """Return the DNS zones that the Corefile and its imported files serve."""
     blocks = server_blocks(corefile)
-    for text in others:
+    for text in imported_files:
         with suppress(BadCorefile):
             blocks += server_blocks(text)
-    return {_site(key) for block in blocks for key in block.keys}
+    return {_parse_block_key(key) for block in blocks for key in block.keys}
 
 
-def _site(key: str) -> _Site:
+def _parse_block_key(key: str) -> _Site:
     """Parse a server block's key into the zone (without the trailing dot) and the port."""
     place = key.lower().removeprefix("dns://")
     zone, colon, port = place.rpartition(":")
     if not colon or not port.isdecimal():
-        zone, port = place, _DEFAULT_PORT
+        zone = place
+        port = _DEFAULT_PORT
     return zone.rstrip("."), port

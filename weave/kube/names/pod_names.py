@@ -36,13 +36,12 @@ def names_of(pod: object) -> tuple[str, ...]:
 
     Each name has the form `NAME.NAMESPACE`, without weave's domain.
     """
-    meta, spec = metadata(pod), mapping(mapping(pod).get("spec"))
-    namespace, hostname, subdomain = (
-        text(meta.get("namespace")),
-        text(spec.get("hostname")),
-        text(spec.get("subdomain")),
-    )
-    names = [item.strip(". \t\n") for item in text(mapping(meta.get("annotations")).get(ANNOTATION)).split(",")]
+    meta = metadata(pod)
+    spec = mapping(mapping(pod).get("spec"))
+    namespace = text(meta.get("namespace"))
+    hostname = text(spec.get("hostname"))
+    subdomain = text(spec.get("subdomain"))
+    names = [entry.strip(". \t\n") for entry in text(mapping(meta.get("annotations")).get(ANNOTATION)).split(",")]
     shared = [name.lower() for name in names if name][:MAX_NAMES]
     if subdomain:
         shared.append(subdomain)
@@ -54,7 +53,10 @@ def names_of(pod: object) -> tuple[str, ...]:
 def is_ready(pod: object) -> bool:
     """Return whether a pod is Ready. A DNS name that several pods share resolves only to the ready pods."""
     conditions = sequence(mapping(mapping(pod).get("status")).get("conditions"))
-    return any(mapping(each).get("type") == "Ready" and mapping(each).get("status") == "True" for each in conditions)
+    return any(
+        mapping(condition).get("type") == "Ready" and mapping(condition).get("status") == "True"
+        for condition in conditions
+    )
 
 
 def desired_names(pods: Mapping[str, object], attachments: Iterable[object], domain: str) -> set[PodName]:
@@ -62,7 +64,7 @@ def desired_names(pods: Mapping[str, object], attachments: Iterable[object], dom
 
     A shared name is a DNS name that several pods can have.
     """
-    found = set()
+    names = set()
     for attachment in map(mapping, attachments):
         labels = mapping(attachment.get("labels"))
         pod = pods.get(f"{text(labels.get(POD_NAMESPACE))}/{text(labels.get(POD_NAME))}")
@@ -70,14 +72,14 @@ def desired_names(pods: Mapping[str, object], attachments: Iterable[object], dom
             continue
         owner = text(attachment.get("container")) + OWNER_SUFFIX
         addresses = [text(address).partition("/")[0] for address in sequence(attachment.get("addresses"))]
-        found |= {PodName(owner, f"{name}.{domain}", address) for name in names_of(pod) for address in addresses}
-    return found
+        names |= {PodName(owner, f"{name}.{domain}", address) for name in names_of(pod) for address in addresses}
+    return names
 
 
-def registered_names(entries: Iterable[object], me: str) -> set[PodName]:
-    """Return the DNS entries that the local router `me` has registered for names that several pods can share."""
+def registered_names(entries: Iterable[object], local_peer: str) -> set[PodName]:
+    """Return the DNS entries that the router `local_peer` has registered for names that several pods can share."""
     return {
         PodName(text(entry.get("ContainerID")), text(entry.get("Hostname")), text(entry.get("Address")))
         for entry in map(mapping, entries)
-        if entry.get("Origin") == me and text(entry.get("ContainerID")).endswith(OWNER_SUFFIX)
+        if entry.get("Origin") == local_peer and text(entry.get("ContainerID")).endswith(OWNER_SUFFIX)
     }

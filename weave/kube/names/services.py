@@ -32,18 +32,19 @@ def documents_of(key: str, service: Object, slices: Iterable[Object]) -> dict[st
 
 def document_of(service: Object, slices: Iterable[Object]) -> Document:
     """Return the fields of a service that DNS needs."""
-    meta, spec = metadata(service), mapping(service.get("spec"))
-    found: dict[str, object] = {"namespace": text(meta.get("namespace")), "name": text(meta.get("name"))}
+    meta = metadata(service)
+    spec = mapping(service.get("spec"))
+    document: dict[str, object] = {"namespace": text(meta.get("namespace")), "name": text(meta.get("name"))}
     if spec.get("type") == "ExternalName":
-        return {**found, "external_name": text(spec.get("externalName"))}
+        return {**document, "external_name": text(spec.get("externalName"))}
     addresses = _addresses(sequence(spec.get("clusterIPs")) or [spec.get("clusterIP")])
     endpoints = [
         endpoint
-        for each in sorted(slices, key=lambda item: text(metadata(item).get("name")))
-        for endpoint in _endpoints(each, is_headless=not addresses)
+        for endpoint_slice in sorted(slices, key=lambda endpoint_slice: text(metadata(endpoint_slice).get("name")))
+        for endpoint in _endpoints(endpoint_slice, is_headless=not addresses)
     ]
     return {
-        **found,
+        **document,
         "addresses": addresses,
         "ports": _ports(spec.get("ports"), "port"),
         "endpoints": endpoints[:MAX_ENDPOINTS],
@@ -57,12 +58,12 @@ def parts_of(document: Document) -> list[Document]:
     head = {**document, "ports": [], "endpoints": []}
     parts: list[dict[str, object]] = []
     room = 0
-    for kind, item in _chunks(document):
-        size = _size(item)
+    for kind, entry in _chunks(document):
+        size = _size(entry)
         if size > room:
             parts.append({**head, "ports": [], "endpoints": [], **({"part": len(parts)} if parts else {})})
             room = PART_BYTES - _size(head)
-        sequence(parts[-1][kind]).append(item)
+        sequence(parts[-1][kind]).append(entry)
         room -= size
     return list(parts)
 
@@ -71,7 +72,7 @@ def _chunks(document: Document) -> Iterator[tuple[str, object]]:
     """Yield a service's ports and endpoints as (JSON key, item). An endpoint with many ports becomes several items."""
     for port in sequence(document.get("ports")):
         yield "ports", port
-    endpoints = [mapping(each) for each in sequence(document.get("endpoints"))]
+    endpoints = [mapping(endpoint) for endpoint in sequence(document.get("endpoints"))]
     for endpoint in endpoints:
         ports = sequence(endpoint.get("ports"))[: MAX_ENDPOINT_PORTS // len(endpoints)]
         for start in range(0, len(ports) or 1, MAX_PORTS_PER_PART):
@@ -87,7 +88,8 @@ def _endpoints(value: Object, *, is_headless: bool) -> Iterable[Document]:
     if value.get("addressType") not in ("IPv4", "IPv6"):
         return
     for endpoint in map(mapping, sequence(value.get("endpoints"))):
-        addresses, hostname = _addresses(sequence(endpoint.get("addresses"))), endpoint.get("hostname")
+        addresses = _addresses(sequence(endpoint.get("addresses")))
+        hostname = endpoint.get("hostname")
         is_ready = mapping(endpoint.get("conditions")).get("ready") is not False
         if addresses and is_ready and (hostname or is_headless):
             yield {"hostname": text(hostname) or as_dns_label(addresses[0]), "addresses": addresses, "ports": ports}

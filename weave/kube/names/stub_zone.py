@@ -39,7 +39,7 @@ DAEMON_SET_NAME = "weave-net"
 
 
 @dataclass(frozen=True, slots=True)
-class _File:
+class _ConfigMapEntry:
     """One key of a ConfigMap, with its current and desired content."""
 
     config_map: Object
@@ -77,22 +77,22 @@ class StubZoneEditor:
             "another program keeps changing the ConfigMap; remove the stub zone manually"
         )
 
-    def acting_as(self, client: KubeClient) -> "StubZoneEditor":
+    def with_client(self, client: KubeClient) -> "StubZoneEditor":
         """Return an editor for the same stub zone that uses another client's credentials."""
         return StubZoneEditor(client, self.stub)
 
     async def is_being_removed(self, namespace: str) -> bool:
         """Return whether weave is being uninstalled rather than restarted."""
-        found = await self._client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME))
-        return found is None or bool(metadata(found).get("deletionTimestamp"))
+        daemon_set = await self._client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME))
+        return daemon_set is None or bool(metadata(daemon_set).get("deletionTimestamp"))
 
-    async def _find(self, *, is_enabled: bool) -> _File | None:
+    async def _find(self, *, is_enabled: bool) -> _ConfigMapEntry | None:
         """Return the ConfigMap key that the stub zone belongs in; None if the cluster has no CoreDNS configuration."""
         for name in CONFIGURATIONS:
-            if (found := await self._read(name)) is None:
+            if (config_map := await self._read(name)) is None:
                 continue
             try:
-                return await self._file(found, is_enabled=is_enabled)
+                return await self._file(config_map, is_enabled=is_enabled)
             except BadCorefile as exc:
                 raise EnvironmentFailure(
                     f"cannot add {self.stub.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines from "
@@ -100,7 +100,7 @@ class StubZoneEditor:
                 ) from exc
         return None
 
-    async def _update(self, file: _File, *, is_enabled: bool) -> bool:
+    async def _update(self, file: _ConfigMapEntry, *, is_enabled: bool) -> bool:
         """Update a key of CoreDNS's ConfigMap to its desired content; return False on a write conflict."""
         if file.is_current:
             return True
@@ -114,24 +114,24 @@ class StubZoneEditor:
         )
         return True
 
-    async def _file(self, main: Object, *, is_enabled: bool) -> _File:
+    async def _file(self, main: Object, *, is_enabled: bool) -> _ConfigMapEntry:
         data = mapping(main.get("data"))
         corefile = text(data.get(KEY))
         if not imports_custom_servers(corefile):
             others = [text(value) for key, value in data.items() if key != KEY]
-            return _File(
+            return _ConfigMapEntry(
                 main,
                 KEY,
                 with_stub_zone(corefile, self.stub, others) if is_enabled else without_stub_zone(corefile, self.stub),
             )
         custom = await self._read(CUSTOM) or {"metadata": {"name": CUSTOM, "namespace": NAMESPACE}}
         others = [text(value) for key, value in mapping(custom.get("data")).items() if key != CUSTOM_KEY]
-        return _File(custom, CUSTOM_KEY, custom_file(corefile, self.stub, others) if is_enabled else "")
+        return _ConfigMapEntry(custom, CUSTOM_KEY, custom_file(corefile, self.stub, others) if is_enabled else "")
 
     async def _read(self, name: str) -> Mapping[str, object] | None:
         return await self._client.find(CONFIG_MAPS.path(NAMESPACE, name))
 
-    async def _write(self, file: _File) -> bool:
+    async def _write(self, file: _ConfigMapEntry) -> bool:
         """Write the ConfigMap by compare-and-swap; return False on a conflict."""
         data = {**mapping(file.config_map.get("data")), file.key: file.desired}
         if not file.desired:

@@ -93,35 +93,37 @@ Row = Mapping[str, object]
 
 
 def network_status(
-    attachments: Iterable[object], extras: Iterable[object], documents: Mapping[str, Mapping[str, object]]
+    attachments: Iterable[object], secondary_interfaces: Iterable[object], documents: Mapping[str, Mapping[str, object]]
 ) -> dict[str, str]:
     """Return the network-status annotation of each pod, keyed by namespace and name.
 
-    `attachments` are the weave interfaces and `extras` the interfaces of other plugins, as the router lists them.
-    `documents` has each pod's desired interfaces. A pod is omitted until all its desired interfaces exist.
+    `attachments` are the weave interfaces and `secondary_interfaces` the interfaces of other plugins, as the router
+    lists them. `documents` has each pod's desired interfaces. A pod is omitted until all its desired interfaces exist.
     """
-    found: dict[str, dict[str, Row]] = {}
-    for item in map(mapping, attachments):
-        labels = mapping(item.get("labels"))
+    by_pod: dict[str, dict[str, Row]] = {}
+    for attachment in map(mapping, attachments):
+        labels = mapping(attachment.get("labels"))
         pod = f"{text(labels.get(POD_NAMESPACE))}/{text(labels.get(POD_NAME))}"
-        found.setdefault(pod, {})[text(item.get("interface"))] = _row(WEAVE_NETWORK, item)
-    for item in map(mapping, extras):
-        found.setdefault(text(item.get("pod")), {})[text(item.get("interface"))] = _row(text(item.get("network")), item)
+        by_pod.setdefault(pod, {})[text(attachment.get("interface"))] = _row(WEAVE_NETWORK, attachment)
+    for attachment in map(mapping, secondary_interfaces):
+        by_pod.setdefault(text(attachment.get("pod")), {})[text(attachment.get("interface"))] = _row(
+            text(attachment.get("network")), attachment
+        )
     return {
         pod: json.dumps([rows[name] for name in sorted(rows, key=MAIN_INTERFACE.__ne__)])
-        for pod, rows in found.items()
+        for pod, rows in by_pod.items()
         if len(pod) > 1 and rows.keys() >= _selected(documents.get(pod, {}))
     }
 
 
 def _selected(document: Mapping[str, object]) -> set[str]:
-    return {text(mapping(item).get("interface")) for item in sequence(document.get("interfaces"))}
+    return {text(mapping(interface).get("interface")) for interface in sequence(document.get("interfaces"))}
 
 
-def _row(network: str, item: Row) -> Row:
-    interface = text(item.get("interface"))
-    addresses = [text(address).partition("/")[0] for address in sequence(item.get("addresses"))]
-    mac = {"mac": item["mac"]} if item.get("mac") else {}
+def _row(network: str, attachment: Row) -> Row:
+    interface = text(attachment.get("interface"))
+    addresses = [text(address).partition("/")[0] for address in sequence(attachment.get("addresses"))]
+    mac = {"mac": attachment["mac"]} if attachment.get("mac") else {}
     is_main = {"default": True} if interface == MAIN_INTERFACE else {}
     return {"name": network, "interface": interface, "ips": addresses, **mac, **is_main, "dns": {}}
 
@@ -184,7 +186,9 @@ class PodNetworks:
         self._client = client
         self._router = router
         self._rng = rng
-        self._pods, self._definitions, self._namespaces = pods, Informer(unparsed), Informer(unparsed)
+        self._pods = pods
+        self._definitions = Informer(unparsed)
+        self._namespaces = Informer(unparsed)
         self._sent: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
         self._interfaces = Reconciler(
@@ -259,7 +263,7 @@ class PodNetworks:
     async def _annotate(self) -> None:
         pods = {key: pod for key, pod in self._pods.snapshot().items() if selects_networks(pod)}
         if pods and (sent := self._sent) is not None and not has_multus(self._options.cni_conf):
-            statuses = network_status(await self._router.attachments(), await self._router.extras(), sent)
+            statuses = network_status(await self._router.attachments(), await self._router.secondary_interfaces(), sent)
             for key in outdated_pods(pods, statuses):
                 await self._patch(key, statuses[key])
         self._statuses.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)

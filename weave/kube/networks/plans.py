@@ -7,11 +7,18 @@ document contains an error instead. The router returns the error to the kubelet,
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
-from weave.cni.chain import Chain, read_chain
+from weave.cni.chain import PluginChain, read_chain
 from weave.cni.errors import CniError
-from weave.cni.extra import ExtraInterface, read_gateways
+from weave.cni.extra import SecondaryInterface, read_gateways
 from weave.cni.reading import Fields, decode
-from weave.cni.selections import DEFAULT_NETWORK, MAIN_INTERFACE, NETWORKS, Selection, interface_names, read_selections
+from weave.cni.selections import (
+    DEFAULT_NETWORK,
+    MAIN_INTERFACE,
+    NETWORKS,
+    NetworkSelection,
+    interface_names,
+    read_selections,
+)
 from weave.errors import LocalError
 from weave.kube.delta import Document
 from weave.kube.networks.weave_interface import weave_configuration
@@ -31,17 +38,17 @@ class Definitions:
 
     objects: Mapping[str, object]
     """The NetworkAttachmentDefinitions, by namespace and name."""
-    shared: Collection[str]
+    shared_namespaces: Collection[str]
     """The namespaces whose definitions all pods may use; `*` means all."""
     namespaces: Mapping[str, object]
     """The cluster's namespaces; a namespace's annotations apply to all its pods."""
     find_file: Callable[[str], Fields | None]
     """Returns the configuration of a network that has a file on this node."""
 
-    def chain(self, selection: Selection, pod_namespace: str) -> Chain:
+    def chain(self, selection: NetworkSelection, pod_namespace: str) -> PluginChain:
         """Return the CNI configuration of a network; raise `LocalError` if the pod cannot use the network."""
         key = selection.definition
-        allowed = {pod_namespace, *self.shared}
+        allowed = {pod_namespace, *self.shared_namespaces}
         if ALL_NAMESPACES not in allowed and selection.namespace not in allowed:
             raise LocalError(
                 f"pods of the namespace {pod_namespace} may not use the network {key}; create it in "
@@ -62,9 +69,9 @@ class Definitions:
             raise LocalError(f"the NetworkAttachmentDefinition {key} is invalid: {exc}") from exc
 
     def _in_file(self, name: str) -> Fields:
-        found = self.find_file(name)
-        if found is not None:
-            return found
+        configuration = self.find_file(name)
+        if configuration is not None:
+            return configuration
         raise LocalError(
             f"the NetworkAttachmentDefinition {name} has no configuration (spec.config), and no file in "
             "/etc/cni/multus/net.d on this node has a network of that name"
@@ -83,7 +90,8 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
     If `has_networks` is false, secondary networks are ignored, and only the annotations for the weave interface apply.
     """
     meta = metadata(pod)
-    annotations, name = mapping(meta.get("annotations")), f"{text(meta.get('namespace'))}/{text(meta.get('name'))}"
+    annotations = mapping(meta.get("annotations"))
+    name = f"{text(meta.get('namespace'))}/{text(meta.get('name'))}"
     document: dict[str, object] = {"pod": name, "uid": text(annotations.get(STATIC_POD_UID)) or text(meta.get("uid"))}
     try:
         own = weave_configuration(pod, definitions.namespaces.get(text(meta.get("namespace"))))
@@ -93,8 +101,8 @@ def document_of(pod: object, definitions: Definitions, *, has_networks: bool = T
         document["own"] = own
     if not has_networks or not selects_networks(pod):
         return document
-    interfaces: list[ExtraInterface] = []
-    for key, read in ((DEFAULT_NETWORK, _main_interface), (NETWORKS, _further_interfaces)):
+    interfaces: list[SecondaryInterface] = []
+    for key, read in ((DEFAULT_NETWORK, _main_interface), (NETWORKS, _secondary_interfaces)):
         try:
             interfaces += read(text(annotations.get(key)), text(meta.get("namespace")), definitions)
         except LocalError as exc:
@@ -111,21 +119,22 @@ def with_labels(document: Document, pod: object, namespace: object) -> Document:
     return {**document, "labels": read_pod_labels(labels).value}
 
 
-def _main_interface(annotation: str, namespace: str, definitions: Definitions) -> list[ExtraInterface]:
+def _main_interface(annotation: str, namespace: str, definitions: Definitions) -> list[SecondaryInterface]:
     """Return the interface that a pod's default-network annotation selects in place of the weave interface.
 
     The list is empty if the annotation selects no network.
     """
-    found = read_selections(annotation, SYSTEM_NAMESPACE)
-    if len(found) > 1:
+    selections = read_selections(annotation, SYSTEM_NAMESPACE)
+    if len(selections) > 1:
         raise LocalError(
-            f"the default-network annotation lists {len(found)} networks, but a pod can have only one default network"
+            f"the default-network annotation lists {len(selections)} networks, "
+            "but a pod can have only one default network"
         )
-    offered = replace(definitions, shared={*definitions.shared, SYSTEM_NAMESPACE})
-    return [_interface(selection, MAIN_INTERFACE, namespace, offered) for selection in found]
+    offered = replace(definitions, shared_namespaces={*definitions.shared_namespaces, SYSTEM_NAMESPACE})
+    return [_interface(selection, MAIN_INTERFACE, namespace, offered) for selection in selections]
 
 
-def _further_interfaces(annotation: str, namespace: str, definitions: Definitions) -> list[ExtraInterface]:
+def _secondary_interfaces(annotation: str, namespace: str, definitions: Definitions) -> list[SecondaryInterface]:
     selections = read_selections(annotation, namespace)
     return [
         _interface(selection, name, namespace, definitions)
@@ -133,8 +142,10 @@ def _further_interfaces(annotation: str, namespace: str, definitions: Definition
     ]
 
 
-def _interface(selection: Selection, name: str, pod_namespace: str, definitions: Definitions) -> ExtraInterface:
-    return ExtraInterface(
+def _interface(
+    selection: NetworkSelection, name: str, pod_namespace: str, definitions: Definitions
+) -> SecondaryInterface:
+    return SecondaryInterface(
         name,
         selection.definition,
         definitions.chain(selection, pod_namespace),

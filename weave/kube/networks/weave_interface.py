@@ -17,7 +17,9 @@ from weave.api.egress import label_value
 from weave.errors import LocalError
 from weave.kube.resource import mapping, metadata, text
 
-SUBNET, BANDWIDTH, ADDRESSES = "weave.network/subnet", "weave.network/bandwidth", "weave.network/addresses"
+SUBNET = "weave.network/subnet"
+BANDWIDTH = "weave.network/bandwidth"
+ADDRESSES = "weave.network/addresses"
 _RATE = re.compile(r"([0-9]{1,15})(|k|M|G|T|Ki|Mi|Gi|Ti)")
 _UNITS: Mapping[str, int] = {
     "": 1,
@@ -34,14 +36,14 @@ def weave_configuration(pod: object, namespace: object) -> Mapping[str, object]:
 
     Raise `LocalError` if an annotation is invalid.
     """
-    own, common = (mapping(metadata(item).get("annotations")) for item in (pod, namespace))
+    own, common = (mapping(metadata(source).get("annotations")) for source in (pod, namespace))
     given = {key: text(own.get(key)) or text(common.get(key)) for key in (SUBNET, BANDWIDTH, EGRESS)}
     given[ADDRESSES] = text(own.get(ADDRESSES))
-    found: dict[str, object] = {}
+    configuration: dict[str, object] = {}
     runtime: dict[str, object] = {}
     args: dict[str, object] = {}
     for key, target, name, read in (
-        (SUBNET, found, "ipam", _subnets),
+        (SUBNET, configuration, "ipam", _subnets),
         (BANDWIDTH, runtime, "bandwidth", _bandwidth),
         (ADDRESSES, runtime, "ips", _addresses),
         (EGRESS, args, "labels", _egress),
@@ -52,7 +54,11 @@ def weave_configuration(pod: object, namespace: object) -> Mapping[str, object]:
                 target[name] = read(values)
         except LocalError as exc:
             raise LocalError(f"cannot apply the annotation {key}: {exc}") from exc
-    return {**found, **({"runtimeConfig": runtime} if runtime else {}), **({"args": {"cni": args}} if args else {})}
+    return {
+        **configuration,
+        **({"runtimeConfig": runtime} if runtime else {}),
+        **({"args": {"cni": args}} if args else {}),
+    }
 
 
 def _subnets(values: list[str]) -> dict[str, str]:
@@ -82,7 +88,7 @@ def _bandwidth(values: list[str]) -> dict[str, int]:
 
 
 def _rate(value: str) -> int:
-    found = _RATE.fullmatch(value)
-    if found is None or not int(found[1]):
+    match = _RATE.fullmatch(value)
+    if match is None or not int(match[1]):
         raise LocalError(f"{value!r} is not a rate; write it in bits per second, such as 100M")
-    return int(found[1]) * _UNITS[found[2]]
+    return int(match[1]) * _UNITS[match[2]]

@@ -21,7 +21,7 @@ from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
 from weave.kube.exports.controller import ServiceExports
 from weave.kube.informer import Informer, Update, unparsed
-from weave.kube.loadbalancers.controller import LoadBalancers
+from weave.kube.loadbalancers.controller import LoadBalancerController
 from weave.kube.names.controller import run_dns
 from weave.kube.networks.controller import PodNetworks
 from weave.kube.node.clients import PolicyClient, RouterClient
@@ -33,7 +33,7 @@ from weave.kube.node.options import NodeOptions
 from weave.kube.node.portmap import supported_versions
 from weave.kube.node.reclaim_service import ReclaimService
 from weave.kube.node.registration import timestamp
-from weave.kube.node.registry import Registry
+from weave.kube.node.registry import RecordStorage
 from weave.kube.node.state_file import load_membership, save_membership
 from weave.kube.resource import NODES, PODS
 from weave.kube.watch import list_and_watch
@@ -81,7 +81,9 @@ class Agent:
 
     async def run(self) -> None:
         """Watch the nodes and the local pods, and run all of the agent's controllers, until cancelled."""
-        options, client, rng = self._options, self._client, self._rng
+        options = self._options
+        client = self._client
+        rng = self._rng
         remove_file(options.ready_file)
         pods = Informer(unparsed)
         async with trio.open_nursery() as nursery:
@@ -100,7 +102,7 @@ class Agent:
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
             nursery.start_soon(PodNetworks(options, client, self._router, rng, pods).run)
-            nursery.start_soon(LoadBalancers(options, client, rng, self._router, self._nodes).run)
+            nursery.start_soon(LoadBalancerController(options, client, rng, self._router, self._nodes).run)
             if cluster := options.names.cluster_name:
                 nursery.start_soon(ServiceExports(cluster, options.node, client, rng, self._router, self._nodes).run)
 
@@ -108,7 +110,7 @@ class Agent:
         self._targets.trigger()
         self._condition.trigger()
         if any(update.old is None or update.new is None for update in updates):
-            self._reclaim_soon()
+            self._trigger_reclaim()
 
     # --- the router ----------------------------------------------------------------------------------------------
 
@@ -134,7 +136,8 @@ class Agent:
                 "rules; to run without network policy, set EXPECT_NPC=0"
             )
         await trio.to_thread.run_sync(self._install, await supported_versions(self._cni.binaries))
-        self._is_in_service, self._condition_uid = True, None
+        self._is_in_service = True
+        self._condition_uid = None
         self._condition.trigger()
         log.info("pods can start on this node", extra=fields(node=self._options.node))
 
@@ -157,13 +160,15 @@ class Agent:
     async def _reconcile_targets(self) -> None:
         if not self._is_router_ready or not self._nodes.is_synced:
             return
-        targets, now = choose_targets(self._nodes.snapshot(), self._options.node), trio.current_time()
+        targets = choose_targets(self._nodes.snapshot(), self._options.node)
+        now = trio.current_time()
         if targets == self._sent_targets and now - self._sent_at < RESEND_S:
             return
         await self._router.connect(targets)
         if targets != self._sent_targets:
             log.info("the router's peer address list changed", extra=fields(targets=",".join(targets) or "none"))
-        self._sent_targets, self._sent_at = targets, now
+        self._sent_targets = targets
+        self._sent_at = now
 
     async def _reconcile_condition(self) -> None:
         """Clear the NetworkUnavailable condition when the router is ready. Clear it again if the Node is recreated."""
@@ -172,13 +177,15 @@ class Agent:
             return
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             await self._client.patch(
-                NODES.path(name=node.name, sub="status"), network_condition(timestamp(), is_up=True), STRATEGIC_PATCH
+                NODES.path(name=node.name, subresource="status"),
+                network_condition(timestamp(), is_up=True),
+                STRATEGIC_PATCH,
             )
         self._condition_uid = node.uid
 
     # --- the cluster record --------------------------------------------------------------------------------------
 
-    def _reclaim_soon(self) -> None:
+    def _trigger_reclaim(self) -> None:
         self._reclaim.trigger_at(trio.current_time() + self._rng.uniform(0, limits.CLAIM_JITTER_S))
 
     async def _reconcile_record(self) -> None:
@@ -191,7 +198,8 @@ class Agent:
             return
         incarnation = await self._router.incarnation()
         if incarnation != self._incarnation:
-            self._incarnation, self._running_since = incarnation, trio.current_time()
+            self._incarnation = incarnation
+            self._running_since = trio.current_time()
         if trio.current_time() - self._running_since < limits.SETTLE_S:
             return
         saved = await trio.to_thread.run_sync(load_membership, self._options.state_dir)
@@ -202,18 +210,18 @@ class Agent:
             )
         if self._reclaimer is None or self._reclaimer.saved.peer != saved.peer:
             self._reclaimer = self._reclaim_service(saved)
-        await self._reclaimer.work()
+        await self._reclaimer.step()
         if self._reclaimer.made_progress:
-            self._reclaim_soon()
+            self._trigger_reclaim()
 
     def _reclaim_service(self, saved: SavedMembership) -> ReclaimService:
-        def remember(birth: str) -> None:
-            save_membership(self._options.state_dir, replace(saved, birth=birth))
+        def remember(record_id: str) -> None:
+            save_membership(self._options.state_dir, replace(saved, record_id=record_id))
 
         return ReclaimService(
             self._options.node,
             saved,
-            Registry(self._client, self._options.namespace),
+            RecordStorage(self._client, self._options.namespace),
             self._client,
             self._router,
             lambda: self._nodes.snapshot().keys(),

@@ -66,7 +66,7 @@ class RouterClient(_Socket):
         """Return the containers on this node's bridge."""
         return sequence(await self._value("GET", "attachments"))
 
-    async def extras(self) -> list[object]:
+    async def secondary_interfaces(self) -> list[object]:
         """Return the secondary interfaces of this node's containers."""
         return sequence(await self._value("GET", "extras"))
 

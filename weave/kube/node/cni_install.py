@@ -56,7 +56,7 @@ def conflist(*, hairpin: bool, portmap_versions: Sequence[str] | None) -> str:
     if portmap_versions is not None:
         plugins.append({"type": portmap.NAME, "capabilities": {"portMappings": True}, "snat": True})
     document = {**_versions(portmap_versions), "name": "weave", "plugins": plugins}
-    return json.dumps({**document, SEAL: _seal(document)}, indent=2) + "\n"
+    return json.dumps({**document, SEAL: _checksum(document)}, indent=2) + "\n"
 
 
 def _versions(portmap_versions: Sequence[str] | None) -> dict[str, object]:
@@ -127,11 +127,11 @@ def _ensure(path: Path, content: bytes, mode: int) -> None:
 def _is_unedited(content: bytes) -> bool:
     try:
         document = json.loads(content)
-        return isinstance(document, dict) and document.pop(SEAL, None) == _seal(document)
+        return isinstance(document, dict) and document.pop(SEAL, None) == _checksum(document)
     except (ValueError, RecursionError):
         return False
 
 
-def _seal(document: object) -> str:
+def _checksum(document: object) -> str:
     """Return a hash of the CNI configuration. The hash is stored in the file to detect manual edits."""
     return hashlib.blake2b(json.dumps(document, sort_keys=True).encode(), digest_size=8).hexdigest()

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from weave.kube import limits
-from weave.kube.node.membership import Record, admit, found, seal
+from weave.kube.node.membership import ClusterRecord, admit, create_record, fix_seed
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,19 +22,19 @@ class SavedMembership:
     seed: tuple[str, ...]
     """The peers of the initial allocation; empty if the node's router has never started."""
     range: str
-    birth: str
+    record_id: str
     """The id of the cluster record that this node last joined."""
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class JoinInputs:
     """The inputs from which `decide` chooses how a node joins the cluster."""
 
     peer: str
     node: str
     range: str
     saved: SavedMembership
-    record: Record | None
+    record: ClusterRecord | None
     nodes: Set[str]
     """All nodes of the cluster by name."""
     ring_members: Set[str]
@@ -43,97 +43,97 @@ class Situation:
     """This process has added the local peer to the record."""
     waited_s: float
     """The time since this process started."""
-    fresh_birth: str
+    new_record_id: str
     """A random id for a new record."""
     range_error: str = ""
     """The error that makes the pod range unusable for a new cluster. An existing cluster keeps its range."""
 
 
 @dataclass(frozen=True, slots=True)
-class Write:
+class WriteRecord:
     """Write this cluster record by compare-and-swap."""
 
-    record: Record
+    record: ClusterRecord
     registers: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class StartRouter:
     """A join step: start the router with this IPAM seed (the peers that share the initial allocation)."""
 
     seed: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class StartOver:
+class ResetState:
     """A join step: delete the router's state and join as a new peer."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class Retry:
+class RetryJoin:
     """A join step: wait briefly, then call `decide` again."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class Refuse:
+class RefuseJoin:
     """A join step: exit with an error that an operator must resolve."""
 
     reason: str
 
 
-Verdict: TypeAlias = Write | Start | StartOver | Retry | Refuse
+Verdict: TypeAlias = WriteRecord | StartRouter | ResetState | RetryJoin | RefuseJoin
 
 
-def decide(now: Situation) -> Verdict:
+def decide(now: JoinInputs) -> Verdict:
     """Return this node's next step in joining the cluster."""
     record = now.record
     if record is not None and record.range != now.range:
-        return Refuse(
+        return RefuseJoin(
             f"the range of this cluster is {record.range}, but this node has IPALLOC_RANGE={now.range}; use "
             "the same range on all nodes. To change it, see docs/kubernetes.md"
         )
     if now.range_error and not now.saved.seed and (record is None or not record.seed):
-        return Refuse(now.range_error)
+        return RefuseJoin(now.range_error)
     if record is None or (not record.seed and now.saved.seed):
         return _without_record(now, record)
     reason = _why_unusable(now, record)
     if reason:
-        return StartOver(reason)
+        return ResetState(reason)
     if not now.is_registered:
-        return Write(admit(record, now.peer, now.node), registers=True)
+        return WriteRecord(admit(record, now.peer, now.node), registers=True)
     if record.seed:
-        return Start(record.seed)
+        return StartRouter(record.seed)
     missing = now.nodes - {member.node for member in record.members.values()}
     if not missing or now.waited_s >= limits.BOOTSTRAP_WAIT_S:
-        return Write(seal(record, now.nodes | {now.node}), registers=False)
-    return Retry(f"waiting up to {limits.BOOTSTRAP_WAIT_S:g} s for {len(missing)} more nodes to register")
+        return WriteRecord(fix_seed(record, now.nodes | {now.node}), registers=False)
+    return RetryJoin(f"waiting up to {limits.BOOTSTRAP_WAIT_S:g} s for {len(missing)} more nodes to register")
 
 
-def _without_record(now: Situation, record: Record | None) -> Verdict:
+def _without_record(now: JoinInputs, record: ClusterRecord | None) -> Verdict:
     """Return the step that creates a new cluster's membership record, restores a lost record, or waits for one."""
     if now.saved.seed:
-        base = found(now.fresh_birth, now.range, now.saved.seed)
+        base = create_record(now.new_record_id, now.range, now.saved.seed)
         if record is not None:  # other nodes created a new record, but it has no seed, so no router uses it yet
             base = replace(record, seed=now.saved.seed)
-        return Write(admit(base, now.peer, now.node), registers=True)
+        return WriteRecord(admit(base, now.peer, now.node), registers=True)
     if now.ring_members:
-        return Retry(
+        return RetryJoin(
             "the cluster record is missing, but other nodes run; waiting until one of them restores it: "
             + ", ".join(sorted(now.ring_members)[:5])
         )
-    return Write(admit(found(now.fresh_birth, now.range), now.peer, now.node), registers=True)
+    return WriteRecord(admit(create_record(now.new_record_id, now.range), now.peer, now.node), registers=True)
 
 
-def _why_unusable(now: Situation, record: Record) -> str:
+def _why_unusable(now: JoinInputs, record: ClusterRecord) -> str:
     """Return the reason to discard the router state on this node's disk; empty if the state is usable."""
     if now.saved.seed and record.seed != now.saved.seed:
         return "the cluster's IPAM ring differs from the ring on this node's disk"
     is_member = now.peer in record.members
-    if now.saved.seed and not is_member and record.birth == now.saved.birth:
+    if now.saved.seed and not is_member and record.record_id == now.saved.record_id:
         return "this node was removed from the cluster, and other nodes took over its addresses"
     if now.peer in record.leaving or (not now.saved.seed and now.peer in record.seed and not is_member):
         return "this peer was removed from the cluster before it started"

@@ -7,7 +7,7 @@ concurrently, one of them gets a conflict and reads the record again.
     claim    marks the peer of a deleted node as leaving
     finish   removes the peer after the takeover of its IP ranges
 
-`seal` runs once and fixes the IPAM seed: the peers that share the initial allocation. Every router derives the same
+`fix_seed` runs once and fixes the IPAM seed: the peers that share the initial allocation. Every router derives the same
 allocation from those peers, so there is only one ring, in whatever order nodes join or fail.
 """
 
@@ -30,94 +30,97 @@ class Member:
     """A peer that can allocate addresses."""
 
     node: str
-    starts: int
+    start_count: int
     """Incremented at every start, which invalidates a claim based on an earlier deletion of the node."""
 
 
 @dataclass(frozen=True, slots=True)
-class Leaving:
+class LeavingMember:
     """A former member of the cluster, whose IP ranges another peer takes over."""
 
     node: str
-    by: str
+    claimant: str
     """The peer that takes over the addresses; empty if none has claimed them yet."""
     term: int
     """Incremented at every claim, so that other agents can detect a stalled claim."""
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class ClusterRecord:
     """The cluster record: the membership state that all agents share in a ConfigMap."""
 
-    birth: str
+    record_id: str
     """A random id. A restored record has a new id, because it has no history of removed peers."""
     range: str
     seed: tuple[str, ...]
     """The peers of the initial allocation; empty until it is sealed."""
     members: Mapping[str, Member]
-    leaving: Mapping[str, Leaving]
+    leaving: Mapping[str, LeavingMember]
 
 
-def found(birth: str, range_: str, seed: tuple[str, ...] = ()) -> Record:
+def create_record(record_id: str, range_: str, seed: tuple[str, ...] = ()) -> ClusterRecord:
     """Create a cluster record without members. To restore a lost record, pass the existing IPAM ring's seed."""
-    return Record(birth, range_, seed, {}, {})
+    return ClusterRecord(record_id, range_, seed, {}, {})
 
 
-def admit(record: Record, peer: str, node: str) -> Record:
+def admit(record: ClusterRecord, peer: str, node: str) -> ClusterRecord:
     """Return the membership record with a new peer added. An earlier peer of the same node is marked as leaving."""
     before = record.members.get(peer)
     replaced = {other: member for other, member in record.members.items() if member.node == node and other != peer}
     members = {other: member for other, member in record.members.items() if other not in replaced}
-    members[peer] = Member(node, 1 if before is None else before.starts + 1)
-    leaving = {**record.leaving, **{other: Leaving(node, "", 0) for other in replaced}}
+    members[peer] = Member(node, 1 if before is None else before.start_count + 1)
+    leaving = {**record.leaving, **{other: LeavingMember(node, "", 0) for other in replaced}}
     return replace(record, members=members, leaving=leaving)
 
 
-def seal(record: Record, nodes: Set[str]) -> Record:
+def fix_seed(record: ClusterRecord, nodes: Set[str]) -> ClusterRecord:
     """Return the membership record with its IPAM seed set permanently to the members whose nodes still exist."""
     assert not record.seed, "the initial allocation is already sealed"
     present = sorted(peer for peer, member in record.members.items() if member.node in nodes)
     return replace(record, seed=tuple(present[: limits.MAX_SEED]))
 
 
-def claim(record: Record, peer: str, by: str) -> Record:
-    """Return the membership record with `peer` marked as leaving, and `by` as the peer that takes over its IPs."""
-    member, leaving = record.members.get(peer), record.leaving.get(peer)
-    node = member.node if member is not None else leaving.node if leaving is not None else ""
+def claim(record: ClusterRecord, peer: str, claimant: str) -> ClusterRecord:
+    """Return the membership record with `peer` marked as leaving, and `claimant` as the peer that takes its IPs."""
+    member = record.members.get(peer)
+    leaving = record.leaving.get(peer)
+    known = member or leaving
+    node = "" if known is None else known.node
     term = 1 if leaving is None else leaving.term + 1
-    members = {other: each for other, each in record.members.items() if other != peer}
-    return replace(record, members=members, leaving={**record.leaving, peer: Leaving(node, by, term)})
+    members = {other: other_member for other, other_member in record.members.items() if other != peer}
+    return replace(record, members=members, leaving={**record.leaving, peer: LeavingMember(node, claimant, term)})
 
 
-def finish(record: Record, peer: str) -> Record:
+def remove_leaving(record: ClusterRecord, peer: str) -> ClusterRecord:
     """Return the membership record with a leaving peer removed, after the takeover of that peer's addresses."""
-    return replace(record, leaving={other: each for other, each in record.leaving.items() if other != peer})
+    return replace(record, leaving={other: leaving for other, leaving in record.leaving.items() if other != peer})
 
 
 # --- as text ---------------------------------------------------------------------------------------------------------
 
 
-def encode(record: Record) -> str:
+def encode(record: ClusterRecord) -> str:
     """Return the cluster's membership record as canonical JSON."""
     return json.dumps(
         {
             "format": FORMAT,
-            "birth": record.birth,
+            "birth": record.record_id,
             "range": record.range,
             "seed": list(record.seed),
             "members": {
-                peer: {"node": member.node, "starts": member.starts} for peer, member in sorted(record.members.items())
+                peer: {"node": member.node, "starts": member.start_count}
+                for peer, member in sorted(record.members.items())
             },
             "leaving": {
-                peer: {"node": each.node, "by": each.by, "term": each.term}
-                for peer, each in sorted(record.leaving.items())
+                peer: {"node": leaving.node, "by": leaving.claimant, "term": leaving.term}
+                for peer, leaving in sorted(record.leaving.items())
             },
         },
         separators=(",", ":"),
     )
 
 
-def decode(content: str) -> Record:
+def decode(content: str) -> ClusterRecord:
     """Parse the cluster's membership record from JSON; raise `RemoteError` if it is invalid."""
     if len(content) > MAX_RECORD_CHARS:
         raise RemoteError(f"the cluster record is longer than {MAX_RECORD_CHARS} characters")
@@ -132,19 +135,19 @@ def decode(content: str) -> Record:
     seed = document.get("seed")
     if not isinstance(seed, list) or len(seed) > limits.MAX_SEED:
         raise RemoteError("invalid IPAM seed in the cluster record")
-    return Record(
+    return ClusterRecord(
         _name(document.get("birth")),
         _name(document.get("range")),
         tuple(_name(peer) for peer in seed),
         {
-            _name(peer): Member(_name(each.get("node")), _count(each.get("starts")))
-            for peer, each in _entries(document, "members")
+            _name(peer): Member(_name(entry.get("node")), _count(entry.get("starts")))
+            for peer, entry in _entries(document, "members")
         },
         {
-            _name(peer): Leaving(
-                _name(each.get("node")), _name(each.get("by"), may_be_empty=True), _count(each.get("term"))
+            _name(peer): LeavingMember(
+                _name(entry.get("node")), _name(entry.get("by"), may_be_empty=True), _count(entry.get("term"))
             )
-            for peer, each in _entries(document, "leaving")
+            for peer, entry in _entries(document, "leaving")
         },
     )
 
@@ -153,7 +156,7 @@ def _entries(document: Mapping[str, object], section: str) -> list[tuple[str, Ma
     entries = document.get(section)
     if not isinstance(entries, dict) or len(entries) > MAX_PEERS:
         raise RemoteError(f"invalid {section} in the cluster record")
-    if not all(isinstance(each, dict) for each in entries.values()):
+    if not all(isinstance(entry, dict) for entry in entries.values()):
         raise RemoteError(f"invalid entry in {section} of the cluster record")
     return list(entries.items())
 

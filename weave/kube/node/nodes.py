@@ -34,7 +34,9 @@ def read_node(value: object) -> NodeView | None:
     if not name:
         return None
     status = mapping(mapping(value).get("status"))
-    conditions = {text(mapping(each).get("type")): mapping(each) for each in sequence(status.get("conditions"))}
+    conditions = {
+        text(mapping(condition).get("type")): mapping(condition) for condition in sequence(status.get("conditions"))
+    }
     network = conditions.get(UNAVAILABLE, {})
     return NodeView(
         name,
@@ -57,29 +59,31 @@ def is_excluded(nodes: Mapping[str, NodeView], name: str) -> bool:
 
 
 def _addresses(entries: Iterable[object]) -> tuple[str, ...]:
-    found: dict[str, list[str]] = {kind: [] for kind in _KINDS}
+    by_kind: dict[str, list[str]] = {kind: [] for kind in _KINDS}
     for entry in entries:
-        kind, address = text(mapping(entry).get("type")), text(mapping(entry).get("address"))
-        if kind in found and is_address(address):
-            found[kind].append(address)
-    return tuple(next((addresses for addresses in found.values() if addresses), []))
+        kind = text(mapping(entry).get("type"))
+        address = text(mapping(entry).get("address"))
+        if kind in by_kind and is_address(address):
+            by_kind[kind].append(address)
+    return tuple(next((addresses for addresses in by_kind.values() if addresses), []))
 
 
-def choose_targets(nodes: Mapping[str, NodeView], me: str) -> tuple[str, ...]:
+def choose_targets(nodes: Mapping[str, NodeView], local_peer: str) -> tuple[str, ...]:
     """Return one peer address for each other node. In a large cluster, select only a subset of the nodes.
 
     In a large cluster the nodes form a circle, sorted by name, and each node connects to the nodes at distances 1, 2,
     4, ... Distance 1 keeps the circle connected; the other distances shorten the paths.
     """
-    names = sorted(nodes.keys() | {me})
-    at, count = names.index(me), len(names)
+    names = sorted(nodes.keys() | {local_peer})
+    at = names.index(local_peer)
+    count = len(names)
     if count - 1 <= limits.MAX_TARGETS:
-        chosen = [name for name in names if name != me]
+        chosen = [name for name in names if name != local_peer]
     else:
         chosen = [names[(at + (1 << step)) % count] for step in range((count - 1).bit_length())]
-    family = _family(nodes[me].addresses[0]) if me in nodes and nodes[me].addresses else 4
-    found = (_address_of(nodes[name], family) for name in chosen if name in nodes)
-    return tuple(dict.fromkeys(address for address in found if address))
+    family = _family(nodes[local_peer].addresses[0]) if local_peer in nodes and nodes[local_peer].addresses else 4
+    addresses = (_address_of(nodes[name], family) for name in chosen if name in nodes)
+    return tuple(dict.fromkeys(address for address in addresses if address))
 
 
 def _address_of(node: NodeView, family: int) -> str:

@@ -14,7 +14,7 @@ from weave import __version__
 from weave.addresses import IPNetwork, parse_address, parse_network
 from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS
 from weave.errors import LocalError
-from weave.kube.loadbalancers.offer import Offer, offer_from_environment
+from weave.kube.loadbalancers.pool_config import PoolConfig, pool_config_from_environment
 from weave.kube.resource import text
 
 DEFAULT_RANGE = "10.32.0.0/12"
@@ -74,39 +74,39 @@ class NameOptions:
 
 
 def read_name_options(
-    environ: Mapping[str, str], extra: Sequence[str], version: int, *, has_stub_zone: bool
+    environ: Mapping[str, str], extra_arguments: Sequence[str], version: int, *, has_stub_zone: bool
 ) -> NameOptions:
-    """Parse the DNS options from the environment and from `extra`, the extra arguments for `weave router`.
+    """Parse the DNS options from the environment and from `extra_arguments`, the extra arguments for `weave router`.
 
     `version` is the IP version (4 or 6) of the first pod range; it selects the default DNS server addresses.
     """
     given = environ.get("DNS_ADDRESS", "").strip()
-    addresses = (
-        ADDRESSES[version]
-        if not given
-        else ()
-        if given.lower() == OFF
-        else tuple(argument.strip() for argument in given.split(","))
-    )
+    addresses: tuple[str, ...]
+    if not given:
+        addresses = ADDRESSES[version]
+    elif given.lower() == OFF:
+        addresses = ()
+    else:
+        addresses = tuple(argument.strip() for argument in given.split(","))
     try:
         for address in addresses:
             parse_address(address)
     except LocalError as exc:
         raise LocalError(f"DNS_ADDRESS={given} is invalid; use one or two addresses, or none: {exc}") from exc
     return NameOptions(
-        is_enabled="--no-dns" not in extra,
+        is_enabled="--no-dns" not in extra_arguments,
         addresses=addresses,
-        cluster_name=_argument(extra, "--cluster-name"),
-        domain=_argument(extra, "--dns-domain", DEFAULT_DOMAIN).strip(".").lower(),
+        cluster_name=_argument(extra_arguments, "--cluster-name"),
+        domain=_argument(extra_arguments, "--dns-domain", DEFAULT_DOMAIN).strip(".").lower(),
         has_stub_zone=has_stub_zone,
         cluster_domain=environ.get("DNS_CLUSTER_DOMAIN", "").strip().strip("."),
     )
 
 
-def _argument(extra: Sequence[str], option: str, default: str = "") -> str:
+def _argument(extra_arguments: Sequence[str], option: str, default: str = "") -> str:
     """Return the last value of an option in the router's arguments."""
     value = default
-    for argument, following in zip(extra, (*extra[1:], ""), strict=False):
+    for argument, following in zip(extra_arguments, (*extra_arguments[1:], ""), strict=False):
         if argument == option:
             value = following
         elif argument.startswith(f"{option}="):
@@ -138,7 +138,7 @@ class NodeOptions:
     """Pods can select secondary networks."""
     network_namespaces: tuple[str, ...]
     """The namespaces whose networks all pods may select; `*` means all."""
-    external: Offer
+    external_pools: PoolConfig
     """The pool of external IPs for services of type LoadBalancer."""
     names: NameOptions
     service_host: str
@@ -151,7 +151,7 @@ class NodeOptions:
     """The uninstall removes weave's external IPs from the status of services."""
     log_level: str
     log_format: str
-    extra: tuple[str, ...] = field(default=())
+    extra_arguments: tuple[str, ...] = field(default=())
     """Extra router arguments."""
 
     @property
@@ -182,7 +182,7 @@ class NodeOptions:
     @property
     def wipe_options(self) -> tuple[str, ...]:
         """Return the router's `--bridge` and `--vxlan-port` options, which identify the network devices to remove."""
-        arguments = iter(self.extra)
+        arguments = iter(self.extra_arguments)
         kept: list[str] = []
         for argument in arguments:
             if argument in ("--bridge", "--vxlan-port"):
@@ -191,8 +191,11 @@ class NodeOptions:
                 kept.append(argument)
         return tuple(kept)
 
-    def router_arguments(self, seed: Sequence[str], *, accepts_another: bool = False) -> list[str]:
-        """Return the arguments for `weave router`. `accepts_another` makes the router accept a second mesh password."""
+    def router_arguments(self, seed: Sequence[str], *, accepts_second_password: bool = False) -> list[str]:
+        """Return the arguments for `weave router`.
+
+        `accepts_second_password` makes the router accept a second mesh password.
+        """
         return [
             "--nickname",
             self.node,
@@ -209,8 +212,8 @@ class NodeOptions:
             "off",  # the pod has no access to Docker, and the driver uses memory
             *(["--expect-npc"] if self.expects_npc else []),
             *self.names.router_arguments,
-            *(["--accept-password-file", str(self.accept_file)] if accepts_another else []),
-            *self.extra,
+            *(["--accept-password-file", str(self.accept_file)] if accepts_second_password else []),
+            *self.extra_arguments,
         ]
 
 
@@ -300,7 +303,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
     level = (given.log_level or environ.get("WEAVE_LOG_LEVEL") or "info").lower()
     if level not in LOG_LEVELS:
         raise LocalError(f"the log level {level!r} is invalid; use one of {', '.join(LOG_LEVELS)}")
-    extra = _router_options(rest, environ)
+    extra_arguments = _router_options(rest, environ)
     range_ = environ.get("IPALLOC_RANGE") or DEFAULT_RANGE
     return NodeOptions(
         command=given.command,
@@ -326,18 +329,18 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         clears_external_ips=given.external_ips,
         log_level=level,
         log_format=given.log_format,
-        external=offer_from_environment(
+        external_pools=pool_config_from_environment(
             environ,
             _networks(range_) + _networks(environ.get("NETWORK_RANGE", "")),
-            takes_all=is_on(environ, "LOAD_BALANCER_DEFAULT", default=True),
+            is_default_class=is_on(environ, "LOAD_BALANCER_DEFAULT", default=True),
         ),
         names=read_name_options(
             environ,
-            extra,
+            extra_arguments,
             6 if ":" in range_.partition(",")[0] else 4,
             has_stub_zone=is_on(environ, "DNS_STUB_ZONE", default=True),
         ),
-        extra=extra if given.command != "agent" else (),
+        extra_arguments=extra_arguments if given.command != "agent" else (),
     )
 
 

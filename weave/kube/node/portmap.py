@@ -30,12 +30,14 @@ MAX_RESPONSE_BYTES = 64 * 1024
 async def supported_versions(binaries: Path) -> tuple[str, ...] | None:
     """Return the CNI versions that `portmap` supports: empty if it does not respond, None if it is not installed."""
     plugin = binaries / NAME
-    response, reason = b"", f"no response within {DEADLINE_S:g} s"
+    response = b""
+    reason = f"no response within {DEADLINE_S:g} s"
     try:
         if not await trio.Path(plugin).exists():
             return None
         with trio.move_on_after(DEADLINE_S):
-            response, reason = await _query(plugin), "invalid response"
+            response = await _query(plugin)
+            reason = "invalid response"
     except OSError as exc:
         reason = str(exc)
     versions = read_versions(response)

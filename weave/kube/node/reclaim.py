@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from weave.kube import limits
-from weave.kube.node.membership import Leaving, Record
+from weave.kube.node.membership import ClusterRecord, LeavingMember
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,35 +60,38 @@ Step: TypeAlias = WriteClaim | TakeOver | Removed | Rejoin | Idle
 class Reclaimer:
     """One agent's state machine for reclaiming the IP ranges of deleted nodes."""
 
-    me: str
-    birth: str
+    local_peer: str
+    record_id: str
     """The id of the record that the local peer is a member of."""
     _claimed_at: dict[str, float] = field(default_factory=dict)
-    _seen: dict[str, tuple[Leaving, float]] = field(default_factory=dict)
+    _seen: dict[str, tuple[LeavingMember, float]] = field(default_factory=dict)
     _not_before: dict[str, float] = field(default_factory=dict)
 
-    def deleted(self, record: Record, nodes: Set[str]) -> dict[str, str]:
+    def deleted(self, record: ClusterRecord, nodes: Set[str]) -> dict[str, str]:
         """Return the peers whose nodes were deleted, with their node names. The local peer is excluded."""
         return {
             peer: member.node
             for peer, member in sorted(record.members.items())
-            if member.node not in nodes and peer != self.me
+            if member.node not in nodes and peer != self.local_peer
         }
 
-    def step(self, record: Record, nodes: Set[str], reachable: Set[str], now: float) -> Step:
+    def step(self, record: ClusterRecord, nodes: Set[str], reachable: Set[str], now: float) -> Step:
         """Return the next step in reclaiming the IP ranges of deleted nodes.
 
         `reachable` has the peers that the router can still reach although their Node is deleted.
         """
-        if self.me not in record.members:
-            is_removed = record.birth == self.birth or self.me in record.leaving
+        if self.local_peer not in record.members:
+            is_removed = record.record_id == self.record_id or self.local_peer in record.leaving
             return Removed() if is_removed else Rejoin()
-        self.birth = record.birth
+        self.record_id = record.record_id
         self._observe(record, now)
         for peer, leaving in sorted(record.leaving.items()):
             if self._not_before.get(peer, now) > now:
                 continue
-            if leaving.by == self.me and now - self._claimed_at.get(peer, float("-inf")) < limits.CLAIM_VALID_S:
+            if (
+                leaving.claimant == self.local_peer
+                and now - self._claimed_at.get(peer, float("-inf")) < limits.CLAIM_VALID_S
+            ):
                 return TakeOver(peer)
             if self._is_free(record, peer, leaving, now):
                 return WriteClaim(peer, "")
@@ -113,7 +116,7 @@ class Reclaimer:
         self._claimed_at.pop(peer, None)
         self._not_before[peer] = now + limits.REFUSED_RETRY_S
 
-    def _observe(self, record: Record, now: float) -> None:
+    def _observe(self, record: ClusterRecord, now: float) -> None:
         """Record when each claim on a deleted node's IP ranges last changed, so that a stalled claim can expire."""
         self._seen = {
             peer: (leaving, self._seen[peer][1] if peer in self._seen and self._seen[peer][0] == leaving else now)
@@ -122,6 +125,6 @@ class Reclaimer:
         self._not_before = {peer: at for peer, at in self._not_before.items() if peer in record.leaving}
         self._claimed_at = {peer: at for peer, at in self._claimed_at.items() if peer in record.leaving}
 
-    def _is_free(self, record: Record, peer: str, leaving: Leaving, now: float) -> bool:
+    def _is_free(self, record: ClusterRecord, peer: str, leaving: LeavingMember, now: float) -> bool:
         is_abandoned = now - self._seen[peer][1] >= limits.LEASE_S
-        return leaving.by in ("", self.me) or leaving.by not in record.members or is_abandoned
+        return leaving.claimant in ("", self.local_peer) or leaving.claimant not in record.members or is_abandoned

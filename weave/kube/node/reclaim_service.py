@@ -13,9 +13,9 @@ from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.join import SavedMembership
-from weave.kube.node.membership import Record, admit, claim, finish, found
+from weave.kube.node.membership import ClusterRecord, admit, claim, create_record, remove_leaving
 from weave.kube.node.reclaim import Idle, Reclaimer, Rejoin, Removed, TakeOver, WriteClaim
-from weave.kube.node.registry import Registry, VersionedRecord
+from weave.kube.node.registry import RecordStorage, VersionedRecord
 from weave.kube.resource import NODES
 from weave.logs import fields
 
@@ -23,21 +23,21 @@ log = logging.getLogger("weave.kube")
 
 
 class ReclaimService:
-    """Reclaims the addresses of deleted nodes, one step per call of `work`."""
+    """Reclaims the addresses of deleted nodes, one step per call of `step`."""
 
     def __init__(
         self,
         node: str,
         saved: SavedMembership,
-        registry: Registry,
+        registry: RecordStorage,
         client: KubeClient,
         router: RouterClient,
         nodes: Callable[[], Set[str]],
-        remember: Callable[[str], None],
+        save_record_id: Callable[[str], None],
     ) -> None:
         """Create the service that reclaims IP ranges for this node's agent.
 
-        `nodes` returns the cluster's node names. `remember` saves the ID of the cluster record that this node has
+        `nodes` returns the cluster's node names. `save_record_id` saves the ID of the cluster record that this node has
         joined.
         """
         self.made_progress = False
@@ -48,11 +48,11 @@ class ReclaimService:
         self._client = client
         self._router = router
         self._nodes = nodes
-        self._remember = remember
-        self._reclaimer = Reclaimer(saved.peer, saved.birth)
+        self._save_record_id = save_record_id
+        self._reclaimer = Reclaimer(saved.peer, saved.record_id)
         self._reported_reachable: frozenset[str] = frozenset()
 
-    async def work(self) -> None:
+    async def step(self) -> None:
         """Read the cluster record and execute the next reclaim step."""
         self.made_progress = False
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
@@ -80,16 +80,16 @@ class ReclaimService:
 
     async def _still_reachable(self, deleted: Mapping[str, str]) -> frozenset[str]:
         """Return the peers that the router still reaches although their Nodes are deleted. Log each peer once."""
-        found = frozenset(deleted) & await self._router.reachable() if deleted else frozenset()
-        for peer in sorted(found - self._reported_reachable):
+        reachable = frozenset(deleted) & await self._router.reachable() if deleted else frozenset()
+        for peer in sorted(reachable - self._reported_reachable):
             log.info(
                 "a deleted node is still reachable; not reclaiming its IP ranges until it is down",
                 extra=fields(peer=peer, node=deleted[peer]),
             )
-        self._reported_reachable = found
-        return found
+        self._reported_reachable = reachable
+        return reachable
 
-    def _check(self, record: Record) -> None:
+    def _check(self, record: ClusterRecord) -> None:
         if record.seed != self.saved.seed:
             raise EnvironmentFailure(
                 "the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
@@ -125,20 +125,20 @@ class ReclaimService:
                 stored = await self._registry.read()
                 if stored.record is None or peer not in stored.record.leaving:
                     return
-                if await self._registry.write(finish(stored.record, peer), stored.version):
+                if await self._registry.write(remove_leaving(stored.record, peer), stored.version):
                     return
 
     async def _restore(self, stored: VersionedRecord) -> None:
         """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
         log.warning("the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved.seed)))
-        record = found(token_hex(8), self.saved.range, self.saved.seed)
+        record = create_record(token_hex(8), self.saved.range, self.saved.seed)
         await self._rejoin(stored, record)
 
-    async def _rejoin(self, stored: VersionedRecord, record: Record) -> None:
+    async def _rejoin(self, stored: VersionedRecord, record: ClusterRecord) -> None:
         self.made_progress = True
         if await self._registry.write(admit(record, self.saved.peer, self._node), stored.version):
-            await trio.to_thread.run_sync(self._remember, record.birth)
-            self._reclaimer = Reclaimer(self.saved.peer, record.birth)
+            await trio.to_thread.run_sync(self._save_record_id, record.record_id)
+            self._reclaimer = Reclaimer(self.saved.peer, record.record_id)
 
     async def _leave(self) -> None:
         """Stop the router, because other peers took over its IP ranges. The router restarts as a new peer."""

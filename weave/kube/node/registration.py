@@ -20,12 +20,22 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
 from weave.kube.failure import ApiFailure
-from weave.kube.node.join import Refuse, Retry, SavedMembership, Situation, Start, StartOver, Verdict, Write, decide
+from weave.kube.node.join import (
+    JoinInputs,
+    RefuseJoin,
+    ResetState,
+    RetryJoin,
+    SavedMembership,
+    StartRouter,
+    Verdict,
+    WriteRecord,
+    decide,
+)
 from weave.kube.node.nodes import NodeView, network_condition, read_node
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.registry import Registry, VersionedRecord
+from weave.kube.node.registry import RecordStorage, VersionedRecord
 from weave.kube.node.state_file import drop_membership, has_state, load_membership, save_membership
-from weave.kube.reflector import List
+from weave.kube.reflector import ListRequest
 from weave.kube.resource import NODES, mapping, metadata, sequence, text
 from weave.logs import fields
 
@@ -38,13 +48,13 @@ MODULE_DEADLINE_S = 60.0
 
 async def register(options: NodeOptions, client: KubeClient) -> tuple[str, ...]:
     """Wait until this node can start its router, then return the peers that seed the IPAM ring."""
-    return await Registration(options, client, Registry(client, options.namespace)).run()
+    return await Registration(options, client, RecordStorage(client, options.namespace)).run()
 
 
 class Registration:
     """Registers this node in the cluster's membership record before its router starts."""
 
-    def __init__(self, options: NodeOptions, client: KubeClient, registry: Registry) -> None:
+    def __init__(self, options: NodeOptions, client: KubeClient, registry: RecordStorage) -> None:
         self._options = options
         self._client = client
         self._registry = registry
@@ -60,12 +70,13 @@ class Registration:
         while True:
             try:
                 with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                    stored, nodes = await self._registry.read(), await self._nodes()
+                    stored = await self._registry.read()
+                    nodes = await self._nodes()
                     verdict = self._decide(stored, nodes)
                     seed = await self._execute(verdict, stored)
             except (ApiFailure, trio.TooSlowError) as exc:
                 self._report(f"cannot ask the API server: {str(exc) or 'request timed out'}")
-                seed = self._offline()
+                seed = self._saved_seed()
             if seed:
                 return seed
             await trio.sleep(RETRY_S)
@@ -73,7 +84,7 @@ class Registration:
     def _decide(self, stored: VersionedRecord, nodes: Mapping[str, NodeView]) -> Verdict:
         me = self._options.node
         return decide(
-            Situation(
+            JoinInputs(
                 self._peer,
                 me,
                 self._options.range,
@@ -90,10 +101,10 @@ class Registration:
 
     async def _execute(self, verdict: Verdict, stored: VersionedRecord) -> tuple[str, ...]:
         match verdict:
-            case Write(record, registers):
+            case WriteRecord(record, registers):
                 if await self._registry.write(record, stored.version):
                     self._is_registered |= registers
-            case Start(seed):
+            case StartRouter(seed):
                 assert stored.record is not None
                 if self._options.range_error:
                     log.warning(
@@ -101,23 +112,24 @@ class Registration:
                         extra=fields(reason=self._options.range_error),
                     )
                 save_membership(
-                    self._options.state_dir, SavedMembership(self._peer, seed, self._options.range, stored.record.birth)
+                    self._options.state_dir,
+                    SavedMembership(self._peer, seed, self._options.range, stored.record.record_id),
                 )
                 log.info("node registered; starting the router", extra=fields(peer=self._peer, seed=",".join(seed)))
                 return seed
-            case StartOver(reason):
-                await self._start_over(reason)
-            case Retry(reason):
+            case ResetState(reason):
+                await self._reset_state(reason)
+            case RetryJoin(reason):
                 self._report(reason)
                 if stored.record is None:
                     await self._report_starting()
-            case Refuse(reason):
+            case RefuseJoin(reason):
                 raise LocalError(reason)
             case _:
                 assert_never(verdict)
         return ()
 
-    async def _start_over(self, reason: str) -> None:
+    async def _reset_state(self, reason: str) -> None:
         """Delete the router's state, so that the router joins as a new peer without addresses."""
         log.warning(
             "deleting the state of this node; it joins as a new peer", extra=fields(peer=self._peer, reason=reason)
@@ -135,25 +147,25 @@ class Registration:
     async def _report_starting(self) -> None:
         """Set the node's NetworkUnavailable condition, so that no pod is scheduled before the router has joined."""
         await self._client.patch(
-            NODES.path(name=self._options.node, sub="status"),
+            NODES.path(name=self._options.node, subresource="status"),
             network_condition(timestamp(), is_up=False),
             STRATEGIC_PATCH,
         )
 
     async def _nodes(self) -> dict[str, NodeView]:
-        found: dict[str, NodeView] = {}
+        nodes: dict[str, NodeView] = {}
         continuation = ""
         while True:
-            page = await self._client.page(NODES, List(limits.PAGE_OBJECTS, continuation), {})
-            for item in sequence(mapping(page).get("items")):
-                node = read_node(item)
+            page = await self._client.page(NODES, ListRequest(limits.PAGE_OBJECTS, continuation), {})
+            for entry in sequence(mapping(page).get("items")):
+                node = read_node(entry)
                 if node is not None:
-                    found[node.name] = node
+                    nodes[node.name] = node
             continuation = text(metadata(page).get("continue"))
             if not continuation:
-                return found
+                return nodes
 
-    def _offline(self) -> tuple[str, ...]:
+    def _saved_seed(self) -> tuple[str, ...]:
         """Return the saved IPAM seed, so that an existing member can start while the API server is unreachable."""
         if not self._saved.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
             return ()

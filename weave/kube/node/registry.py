@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.kube.client import KubeClient
 from weave.kube.config_map import ConfigMapKey
-from weave.kube.node.membership import Record, decode, encode
+from weave.kube.node.membership import ClusterRecord, decode, encode
 
 NAME = "weave-net"
 KEY = "cluster"
@@ -15,13 +15,13 @@ KEY = "cluster"
 class VersionedRecord:
     """The cluster's membership record, with its ConfigMap's resource version for the next compare-and-swap."""
 
-    record: Record | None
+    record: ClusterRecord | None
     """None if the ConfigMap contains no record."""
     version: str
     """Empty if the ConfigMap does not exist."""
 
 
-class Registry:
+class RecordStorage:
     """Reads and writes the cluster's membership record in its ConfigMap."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
@@ -35,6 +35,6 @@ class Registry:
         except RemoteError as exc:
             raise EnvironmentFailure(f"cannot read the ConfigMap {self._text.name}: {exc}") from exc
 
-    async def write(self, record: Record, version: str) -> bool:
+    async def write(self, record: ClusterRecord, version: str) -> bool:
         """Write the membership record if the ConfigMap still has this resource version; return False on a conflict."""
         return await self._text.write(encode(record), version)

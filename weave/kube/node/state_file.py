@@ -32,14 +32,14 @@ def decode_membership(content: bytes) -> SavedMembership:
         document = json.loads(content)
         if document["format"] != FORMAT:
             raise ValueError(f"membership file format {document['format']!r} is not supported")
-        peer, seed, range_, birth = (document[name] for name in ("peer", "seed", "range", "birth"))
+        peer, seed, range_, record_id = (document[name] for name in ("peer", "seed", "range", "birth"))
     except (KeyError, TypeError, RecursionError) as exc:
         raise ValueError("a field of the saved membership is missing") from exc
-    if not all(isinstance(item, str) for item in (peer, range_, birth)) or not isinstance(seed, list):
+    if not all(isinstance(value, str) for value in (peer, range_, record_id)) or not isinstance(seed, list):
         raise ValueError("a field of the saved membership has the wrong type")
     if not all(isinstance(name, str) for name in seed):
         raise ValueError("the saved IPAM seed is invalid")
-    return SavedMembership(peer, tuple(seed), range_, birth)
+    return SavedMembership(peer, tuple(seed), range_, record_id)
 
 
 def save_membership(state_dir: Path, saved: SavedMembership) -> None:
@@ -49,7 +49,7 @@ def save_membership(state_dir: Path, saved: SavedMembership) -> None:
         "peer": saved.peer,
         "seed": list(saved.seed),
         "range": saved.range,
-        "birth": saved.birth,
+        "birth": saved.record_id,
     }
     write_file(state_dir / FILE, json.dumps(document).encode(), 0o600)
 

@@ -94,7 +94,8 @@ async def _clean_node(options: NodeOptions, client: KubeClient) -> None:
 async def _check_nodes(namespace: str, client: KubeClient) -> None:
     """Raise `EnvironmentFailure` unless `uninstall-node` has finished on every node."""
     status = mapping((await client.get(DAEMON_SETS.path(namespace, NAME))).get("status"))
-    done, nodes = status.get("numberReady"), status.get("desiredNumberScheduled")
+    done = status.get("numberReady")
+    nodes = status.get("desiredNumberScheduled")
     if not status.get("observedGeneration") or done != nodes:
         raise EnvironmentFailure(
             f"weave was removed from only {done} of {nodes} nodes; to find the other nodes, run: "

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from weave.addresses import IPAddress
 from weave.npc.domains.message import Resolution
 from weave.npc.policy.domains import is_glob, matches_domain, patterns_of
-from weave.npc.policy.model import Cluster, DomainPeer, OutsidePeer
+from weave.npc.policy.model import ClusterSnapshot, DomainPeer, OutsidePeer
 
 GRACE_S = 60.0
 """The grace period after a record's TTL. Some language runtimes cache an address for 30 s, even if its TTL is 1 s."""
@@ -50,7 +50,7 @@ class Learned(NamedTuple):
     """Each pattern with an address that is new for it."""
 
 
-def domain_peers(cluster: Cluster) -> frozenset[Patterns]:
+def domain_peers(cluster: ClusterSnapshot) -> frozenset[Patterns]:
     """Return the patterns of each domain name peer in the cluster's policies."""
     peers = (
         peer.addresses if isinstance(peer, OutsidePeer) else peer

@@ -33,7 +33,7 @@ from weave.npc.domains.packets import UDP, ParsedPacket, read_packet, ready
 from weave.npc.domains.streams import Streams
 from weave.npc.kernel.enforcer import Enforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, listening, logged_packets
-from weave.npc.policy.model import Cluster
+from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.system.sockets import set_buffer_size
 
@@ -133,7 +133,7 @@ class NameLearner:
     _waiting: int = 0
     _policies: tuple[object, object] = (None, None)
 
-    def set_policies(self, cluster: Cluster) -> None:
+    def set_policies(self, cluster: ClusterSnapshot) -> None:
         """Set the domain names to look for in DNS replies. Call this before compiling the cluster's policies."""
         if self._policies[0] is not cluster.policies or self._policies[1] is not cluster.cluster_policies:
             self._policies = (cluster.policies, cluster.cluster_policies)

@@ -9,9 +9,9 @@ accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from weave.npc.policy.evaluator import Decision, PolicyFinding, Stage, StageVerdict, decide, evaluate
+from weave.npc.policy.evaluator import DirectionDecision, PolicyFinding, Stage, StageVerdict, decide, evaluate
 from weave.npc.policy.matching import (
-    ConnectionEnd,
+    ConnectionEndpoint,
     PodConnection,
     Policies,
     is_in_other_cluster,
@@ -26,7 +26,7 @@ from weave.npc.policy.model import (
     DomainPeer,
     HostPeer,
     IcmpType,
-    Invalid,
+    InvalidPart,
     Key,
     NamedPort,
     NodePeer,
@@ -56,7 +56,7 @@ def traces_text(policies: Policies, connections: Sequence[PodConnection]) -> str
         alike.setdefault((evaluate(policies, connection), connection.port), []).append(connection)
     parts = []
     for first, *others in alike.values():
-        also = "".join(f"\nthe same: {_end(other.source)} → {_end(other.destination)}" for other in others)
+        also = "".join(f"\nthe same: {_endpoint(other.source)} → {_endpoint(other.destination)}" for other in others)
         parts.append(trace_text(policies, first) + (f"\n{also}" if also else ""))
     return "\n\n".join(parts)
 
@@ -65,20 +65,20 @@ def trace_text(policies: Policies, connection: PodConnection) -> str:
     """Explain the verdict for a connection, for egress and for ingress."""
     verdict = evaluate(policies, connection)
     head = (
-        f"{_end(connection.source)} → {_end(connection.destination)}, {_format_port(connection)}: "
+        f"{_endpoint(connection.source)} → {_endpoint(connection.destination)}, {_format_port(connection)}: "
         f"{_allowed(verdict.allowed)}"
     )
-    is_partial = any(_other_cluster(policies, end) for end in (connection.source, connection.destination))
+    is_partial = any(_other_cluster(policies, endpoint) for endpoint in (connection.source, connection.destination))
     lines = [f"{head} by this cluster" if is_partial else head]
-    for decision, end in ((verdict.egress, connection.source), (verdict.ingress, connection.destination)):
-        if cluster := _other_cluster(policies, end):
+    for decision, endpoint in ((verdict.egress, connection.source), (verdict.ingress, connection.destination)):
+        if cluster := _other_cluster(policies, endpoint):
             lines += [
                 "",
-                f"{decision.direction.value} of {_end(end)}: decided by {cluster}",
+                f"{decision.direction.value} of {_endpoint(endpoint)}: decided by {cluster}",
                 "  to evaluate that cluster's policies, run `weave policy trace` on one of its hosts",
             ]
             continue
-        lines += ["", f"{decision.direction.value} of {_end(end)}: {_allowed(decision.allowed)}"]
+        lines += ["", f"{decision.direction.value} of {_endpoint(endpoint)}: {_allowed(decision.allowed)}"]
         lines += [f"  {text}" for text in _decision_lines(policies, decision)]
         lines += [f"  it opens other requests: {text}" for text in _other_requests(policies, connection, decision)]
     if connection.destination.domain and not verdict.allowed:
@@ -86,17 +86,21 @@ def trace_text(policies: Policies, connection: PodConnection) -> str:
     return "\n".join(lines)
 
 
-def _other_cluster(policies: Policies, end: ConnectionEnd) -> str:
+def _other_cluster(policies: Policies, endpoint: ConnectionEndpoint) -> str:
     """Describe the other cluster that an endpoint is in; empty if the endpoint is local or external."""
-    if end.pod is not None or not is_in_other_cluster(policies, end):
+    if endpoint.pod is not None or not is_in_other_cluster(policies, endpoint):
         return ""
     return next(
-        (f"the cluster {one.cluster}" for one in policies.cluster.joined_endpoints if end.address in one.addresses),
+        (
+            f"the cluster {joined.cluster}"
+            for joined in policies.cluster.joined_endpoints
+            if endpoint.address in joined.addresses
+        ),
         "another cluster",
     )
 
 
-def _other_requests(policies: Policies, connection: PodConnection, denied: Decision) -> Iterator[str]:
+def _other_requests(policies: Policies, connection: PodConnection, denied: DirectionDecision) -> Iterator[str]:
     """If the queried HTTP request is denied, yield the request patterns that are allowed on the same connection."""
     if denied.allowed or connection.request is None:
         return
@@ -109,10 +113,10 @@ def _other_requests(policies: Policies, connection: PodConnection, denied: Decis
 def denial(policies: Policies, connection: PodConnection) -> str:
     """Return a one-line reason why a connection is denied; empty if it is allowed."""
     verdict = evaluate(policies, connection)
-    for decision, end in ((verdict.egress, connection.source), (verdict.ingress, connection.destination)):
+    for decision, endpoint in ((verdict.egress, connection.source), (verdict.ingress, connection.destination)):
         if not decision.allowed:
             text = "; ".join(line.strip() for line in _decision_lines(policies, decision))
-            return f"{decision.direction.value} of {_end(end)} is denied: {text}"
+            return f"{decision.direction.value} of {_endpoint(endpoint)} is denied: {text}"
     return ""
 
 
@@ -121,16 +125,16 @@ def summary(policies: Policies, connection: PodConnection) -> str:
     verdict = evaluate(policies, connection)
     names = [name for decision in (verdict.egress, verdict.ingress) for name in decision.findings[-1].policies]
     return (
-        f"{_end(connection.source)} → {_end(connection.destination)} {_format_port(connection)} "
+        f"{_endpoint(connection.source)} → {_endpoint(connection.destination)} {_format_port(connection)} "
         f"({'allowed by ' + ', '.join(names) if names else 'no policy restricts the connection'})"
     )
 
 
-def _end(end: ConnectionEnd) -> str:
-    if end.pod is None:
-        return end.domain or str(end.address)
-    name = f"{end.pod.namespace}/{end.pod.name}"
-    return f"{name} ({end.address})" if end.address is not None else f"{name} (no address yet)"
+def _endpoint(endpoint: ConnectionEndpoint) -> str:
+    if endpoint.pod is None:
+        return endpoint.domain or str(endpoint.address)
+    name = f"{endpoint.pod.namespace}/{endpoint.pod.name}"
+    return f"{name} ({endpoint.address})" if endpoint.address is not None else f"{name} (no address yet)"
 
 
 def _allowed(allowed: bool) -> str:
@@ -144,7 +148,7 @@ def _format_port(connection: PodConnection) -> str:
     return f"{connection.protocol.value.lower()}/{connection.port}" + (f" {request}" if request else "")
 
 
-def _decision_lines(policies: Policies, decision: Decision) -> Iterator[str]:
+def _decision_lines(policies: Policies, decision: DirectionDecision) -> Iterator[str]:
     for finding in decision.findings:
         yield from _finding_lines(policies, decision.direction, finding)
     for name, problem in _problems(policies, decision):
@@ -163,7 +167,7 @@ def _finding_lines(policies: Policies, direction: Direction, finding: PolicyFind
             ]
             title = f" {finding.rule_name!r}" if finding.rule_name else ""
             rule = tier_rules_of(policies.cluster.cluster_policies[name], direction)[number]
-            place = rule.place or f"{direction.value}[{number}]"
+            place = rule.rule_path or f"{direction.value}[{number}]"
             yield f"{stage.value}: {cluster_policy_name(name)} {verb} it, {place}{title}"
             yield f"  {_describe_rule(rule, direction)}"
         case PolicyFinding(stage=stage) if stage in CLUSTER_STAGES:
@@ -171,7 +175,7 @@ def _finding_lines(policies: Policies, direction: Direction, finding: PolicyFind
         case PolicyFinding(verdict=StageVerdict.ACCEPT, policies=(name,), rule=int(number)):
             rules = rules_of(policies.cluster.policies[_key(name)], direction)
             assert rules is not None
-            yield f"NetworkPolicy {name} opens it, {rules[number].place or f'{direction.value}[{number}]'}"
+            yield f"NetworkPolicy {name} opens it, {rules[number].rule_path or f'{direction.value}[{number}]'}"
             yield f"  {_describe_rule(rules[number], direction)}"
         case PolicyFinding(verdict=StageVerdict.DENY, policies=names):
             whose = "it" if len(names) == 1 else "them"
@@ -227,11 +231,11 @@ def describe_peer(peer: Peer) -> str:
         case ServicePeer(namespace, name, services):
             which = f"service {name}" if name else f"services {describe(services)}".rstrip()
             return f"the backends of {which} in {f'namespace {namespace}' if namespace else 'any namespace'}"
-        case Invalid(reason):
+        case InvalidPart(reason):
             return f"something unclear ({reason})"
 
 
-def _describe_port(port: Port | Invalid) -> str:
+def _describe_port(port: Port | InvalidPart) -> str:
     match port:
         case AnyPort(protocol):
             return f"every {protocol.value} port"
@@ -241,20 +245,20 @@ def _describe_port(port: Port | Invalid) -> str:
             return f"ICMP type {number}"
         case NamedPort(protocol, name):
             return f"the port named {name}" + ("" if protocol is None else f" ({protocol.value})")
-        case Invalid(reason):
+        case InvalidPart(reason):
             return f"something unclear ({reason})"
 
 
-def _problems(policies: Policies, decision: Decision) -> Iterator[tuple[str, str]]:
+def _problems(policies: Policies, decision: DirectionDecision) -> Iterator[tuple[str, str]]:
     """Yield the errors of the policies that took part in a decision."""
     for finding in decision.findings:
         for name in finding.policies:
-            found = (
+            policy = (
                 policies.cluster.cluster_policies[name]
                 if finding.stage in CLUSTER_STAGES
                 else policies.cluster.policies[_key(name)]
             )
-            for problem in found.problems:
+            for problem in policy.problems:
                 yield name, problem
 
 
@@ -274,8 +278,8 @@ def trace_json(policies: Policies, connection: PodConnection) -> dict[str, objec
     """Explain the verdict for a connection as JSON."""
     verdict = evaluate(policies, connection)
     return {
-        "source": _end_json(connection.source),
-        "destination": _end_json(connection.destination),
+        "source": _endpoint_json(connection.source),
+        "destination": _endpoint_json(connection.destination),
         "protocol": connection.protocol.value if connection.protocol else None,
         "port": connection.port,
         **({"request": str(connection.request)} if connection.request else {}),
@@ -285,16 +289,16 @@ def trace_json(policies: Policies, connection: PodConnection) -> dict[str, objec
     }
 
 
-def _end_json(end: ConnectionEnd) -> object:
-    domain = {"domain": end.domain} if end.domain else {}
+def _endpoint_json(endpoint: ConnectionEndpoint) -> object:
+    domain = {"domain": endpoint.domain} if endpoint.domain else {}
     return {
         **domain,
-        "pod": None if end.pod is None else f"{end.pod.namespace}/{end.pod.name}",
-        "address": None if end.address is None else str(end.address),
+        "pod": None if endpoint.pod is None else f"{endpoint.pod.namespace}/{endpoint.pod.name}",
+        "address": None if endpoint.address is None else str(endpoint.address),
     }
 
 
-def _decision_json(policies: Policies, decision: Decision) -> object:
+def _decision_json(policies: Policies, decision: DirectionDecision) -> object:
     return {
         "allowed": decision.allowed,
         "findings": [

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from weave.labels import is_key, is_value
 from weave.npc.policy.fields import MAX_LABEL_VALUE_CHARACTERS
-from weave.npc.policy.model import Cluster, Key, Labels, Operator, Pod, Requirement, Selector
+from weave.npc.policy.model import ClusterSnapshot, Key, Labels, Operator, Pod, Requirement, Selector
 from weave.npc.policy.selectors import fulfils, make_selector
 
 PREFERRED = (
@@ -50,7 +50,7 @@ class Workload:
     """The pods, sorted."""
 
     @property
-    def title(self) -> str:
+    def display_name(self) -> str:
         """Return the workload's display name: the value of a label in its selector, or else its first pod's name.
 
         `PREFERRED` determines which label is used.
@@ -66,7 +66,7 @@ class Workload:
 class Workloads:
     """Finds the workload of a pod."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ClusterSnapshot) -> None:
         pods = {key: pod for key, pod in cluster.pods.items() if not pod.host_network}
         self._unusable = {
             key
@@ -75,23 +75,23 @@ class Workloads:
             if not is_value(value, MAX_LABEL_VALUE_CHARACTERS)
         }
         """The label keys that have a value which is valid on a container but too long for a selector."""
-        self._alike: dict[str, dict[frozenset[tuple[str, str]], list[Key]]] = {}
+        self._pods_by_labels: dict[str, dict[frozenset[tuple[str, str]], list[Key]]] = {}
         for key, pod in pods.items():
             own = frozenset(self._stable_labels(pod).items())
-            self._alike.setdefault(pod.namespace, {}).setdefault(own, []).append(key)
-        self._found: dict[tuple[str, frozenset[tuple[str, str]]], Workload] = {}
+            self._pods_by_labels.setdefault(pod.namespace, {}).setdefault(own, []).append(key)
+        self._cache: dict[tuple[str, frozenset[tuple[str, str]]], Workload] = {}
 
     def of(self, pod: Pod) -> Workload:
         """Return the workload of a pod that does not use the host network."""
         labels = self._stable_labels(pod)
         own = frozenset(labels.items())
-        if (pod.namespace, own) not in self._found:
-            alike = self._alike[pod.namespace]
-            others = [dict(one) for one in alike if one != own]
-            self._found[pod.namespace, own] = Workload(
+        if (pod.namespace, own) not in self._cache:
+            alike = self._pods_by_labels[pod.namespace]
+            others = [dict(label_set) for label_set in alike if label_set != own]
+            self._cache[pod.namespace, own] = Workload(
                 pod.namespace, _selector(labels, others), tuple(sorted(alike[own], key=str))
             )
-        return self._found[pod.namespace, own]
+        return self._cache[pod.namespace, own]
 
     def _stable_labels(self, pod: Pod) -> Labels:
         """Return the labels that identify a pod for as long as its workload exists."""

@@ -9,47 +9,51 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from weave.npc.policy.groups import EndGroup, PortGroup, group_ends, group_ports, mentions_of
+from weave.npc.policy.groups import EndpointGroup, PortGroup, group_endpoints, group_ports, mentions_of
 from weave.npc.policy.matching import Policies
-from weave.npc.policy.matrix import Bits, Matrix, members, reported_destinations, same_ends
-from weave.npc.policy.model import ECHO_REQUEST, Cluster, Protocol
+from weave.npc.policy.matrix import Bits, Matrix, members, reported_destinations, same_endpoints
+from weave.npc.policy.model import ECHO_REQUEST, ClusterSnapshot, Protocol
 
-ALLOWED, DENIED, ITSELF = "+", "-", "·"
+ALLOWED = "+"
+DENIED = "-"
+ITSELF = "·"
 
 
 @dataclass(frozen=True, slots=True)
 class Reachability:
     """The allowed ports from one source to a set of destinations."""
 
-    source: EndGroup
-    destinations: tuple[EndGroup, ...]
+    source: EndpointGroup
+    destinations: tuple[EndpointGroup, ...]
     ports: tuple[PortGroup, ...]
     is_all: bool
 
 
 @dataclass(frozen=True, slots=True)
-class ReachChange:
+class ReachabilityChange:
     """The ports that a policy change opens and closes between a source and a destination."""
 
-    source: EndGroup
-    destination: EndGroup
+    source: EndpointGroup
+    destination: EndpointGroup
     opens: tuple[PortGroup, ...]
     closes: tuple[PortGroup, ...]
 
 
-def families_of(cluster: Cluster) -> Sequence[int]:
+def families_of(cluster: ClusterSnapshot) -> Sequence[int]:
     """Return the address families that pods of a cluster have."""
-    found = sorted({address.version for pod in cluster.pods.values() for address in pod.addresses})
-    return found or [4]
+    families = sorted({address.version for pod in cluster.pods.values() for address in pod.addresses})
+    return families or [4]
 
 
 # The table
 
 
-def table(cluster: Cluster, family: int) -> list[Reachability]:
+def table(cluster: ClusterSnapshot, family: int) -> list[Reachability]:
     """Return the reachability table: the open ports between all endpoint groups, ordered by source group."""
-    found = mentions_of([cluster])
-    matrix = Matrix(Policies(cluster), group_ends(cluster, found, family), group_ports(cluster, found, family))
+    mentions = mentions_of([cluster])
+    matrix = Matrix(
+        Policies(cluster), group_endpoints(cluster, mentions, family), group_ports(cluster, mentions, family)
+    )
     return [
         Reachability(
             source, tuple(matrix.groups[column] for column in members(bits)), ports, len(ports) == len(matrix.ports)
@@ -68,10 +72,10 @@ def _split(matrix: Matrix, row: int) -> list[tuple[tuple[PortGroup, ...], Bits]]
     return parts
 
 
-def table_text(reaches: Sequence[Reachability]) -> str:
+def table_text(rows: Sequence[Reachability]) -> str:
     """Format the reachability table as text: for each source, the allowed ports and their destinations."""
     lines = []
-    for source, own in groupby(reaches, key=lambda reach: reach.source):
+    for source, own in groupby(rows, key=lambda reach: reach.source):
         lines.append(f"from {source}")
         lines += [
             f"    {format_ports(reach.ports, is_all=reach.is_all):<24} to {', '.join(map(str, reach.destinations))}"
@@ -80,23 +84,23 @@ def table_text(reaches: Sequence[Reachability]) -> str:
     return "\n".join(lines)
 
 
-def grid_text(reaches: Sequence[Reachability], protocol: Protocol | None, port: int) -> str:
+def grid_text(rows: Sequence[Reachability], protocol: Protocol | None, port: int) -> str:
     """Format the reachability on one port as a grid: rows are sources, and columns are destinations."""
-    sources = list(dict.fromkeys(reach.source for reach in reaches))
-    destinations = list(dict.fromkeys([*sources, *(one for reach in reaches for one in reach.destinations)]))
+    sources = list(dict.fromkeys(reach.source for reach in rows))
+    destinations = list(dict.fromkeys([*sources, *(group for reach in rows for group in reach.destinations)]))
     cells = {
-        (reach.source, one): ALLOWED if any(contains_port(ports, protocol, port) for ports in reach.ports) else DENIED
-        for reach in reaches
-        for one in reach.destinations
+        (reach.source, group): ALLOWED if any(contains_port(ports, protocol, port) for ports in reach.ports) else DENIED
+        for reach in rows
+        for group in reach.destinations
     }
     width = max((len(str(source)) for source in sources), default=0)
     numbers = [str(index + 1) for index in range(len(destinations))]
     lines = [f"{'from / to':<{width + 6}}" + " ".join(f"{number:>2}" for number in numbers)]
     for number, source in enumerate(sources, start=1):
-        row = " ".join(f"{cells.get((source, one), ITSELF):>2}" for one in destinations)
+        row = " ".join(f"{cells.get((source, group), ITSELF):>2}" for group in destinations)
         lines.append(f"{number:>3}  {source!s:<{width + 1}}{row}")
     only_receive = destinations[len(sources) :]
-    lines += [f"{number:>3}  {one}" for number, one in enumerate(only_receive, start=len(sources) + 1)]
+    lines += [f"{number:>3}  {group}" for number, group in enumerate(only_receive, start=len(sources) + 1)]
     return "\n".join(lines)
 
 
@@ -108,18 +112,18 @@ def contains_port(ports: PortGroup, protocol: Protocol | None, port: int) -> boo
     )
 
 
-def table_json(reaches: Sequence[Reachability], family: int) -> dict[str, object]:
+def table_json(rows: Sequence[Reachability], family: int) -> dict[str, object]:
     """Return the reachability table as JSON."""
     return {
         "family": family,
-        "ends": _ends(one for reach in reaches for one in (reach.source, *reach.destinations)),
+        "ends": _endpoints(group for reach in rows for group in (reach.source, *reach.destinations)),
         "reach": [
             {
                 "from": str(reach.source),
-                "to": [str(one) for one in reach.destinations],
+                "to": [str(group) for group in reach.destinations],
                 "ports": ["all"] if reach.is_all else _merged(reach.ports),
             }
-            for reach in reaches
+            for reach in rows
         ],
     }
 
@@ -127,27 +131,30 @@ def table_json(reaches: Sequence[Reachability], family: int) -> dict[str, object
 # The difference
 
 
-def diff(before: Cluster, after: Cluster, family: int) -> list[ReachChange]:
+def diff(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[ReachabilityChange]:
     """Return how replacing the policies of `before` with those of `after` would change pod reachability."""
-    after = same_ends(before, after)
-    found = mentions_of([before, after])
-    ends, ports = group_ends(before, found, family), group_ports(before, found, family)
-    old, new = Matrix(Policies(before), ends, ports), Matrix(Policies(after), ends, ports)
-    reported = [reported_destinations(ends, row) for row in range(len(ends))]
+    after = same_endpoints(before, after)
+    mentions = mentions_of([before, after])
+    endpoints = group_endpoints(before, mentions, family)
+    ports = group_ports(before, mentions, family)
+    old = Matrix(Policies(before), endpoints, ports)
+    new = Matrix(Policies(after), endpoints, ports)
+    reported = [reported_destinations(endpoints, row) for row in range(len(endpoints))]
     changed: dict[tuple[int, int], tuple[list[PortGroup], list[PortGroup]]] = {}
-    for index, one in enumerate(ports):
-        for row in range(len(ends)):
-            was, becomes = old.reachable[index][row], new.reachable[index][row]
+    for index, port_group in enumerate(ports):
+        for row in range(len(endpoints)):
+            was = old.reachable[index][row]
+            becomes = new.reachable[index][row]
             for column in members((was ^ becomes) & reported[row]):
                 opens, closes = changed.setdefault((row, column), ([], []))
-                (opens if becomes >> column & 1 else closes).append(one)
+                (opens if becomes >> column & 1 else closes).append(port_group)
     return [
-        ReachChange(ends[row], ends[column], tuple(opens), tuple(closes))
+        ReachabilityChange(endpoints[row], endpoints[column], tuple(opens), tuple(closes))
         for (row, column), (opens, closes) in sorted(changed.items())
     ]
 
 
-def diff_text(changes: Sequence[ReachChange]) -> str:
+def diff_text(changes: Sequence[ReachabilityChange]) -> str:
     """Format reachability changes as text."""
     if not changes:
         return "nothing changes"
@@ -161,11 +168,11 @@ def diff_text(changes: Sequence[ReachChange]) -> str:
     return "\n".join(lines)
 
 
-def diff_json(changes: Sequence[ReachChange], family: int) -> dict[str, object]:
+def diff_json(changes: Sequence[ReachabilityChange], family: int) -> dict[str, object]:
     """Return reachability changes as JSON."""
     return {
         "family": family,
-        "ends": _ends(group for one in changes for group in (one.source, one.destination)),
+        "ends": _endpoints(group for change in changes for group in (change.source, change.destination)),
         "changes": [
             {
                 "from": str(change.source),
@@ -181,7 +188,7 @@ def diff_json(changes: Sequence[ReachChange], family: int) -> dict[str, object]:
 # Formatting
 
 
-def _ends(groups: Iterator[EndGroup]) -> list[object]:
+def _endpoints(groups: Iterator[EndpointGroup]) -> list[object]:
     return [
         {"name": str(group), "kind": group.kind.value, "members": list(group.members)}
         for group in dict.fromkeys(groups)
@@ -197,7 +204,7 @@ def _merged(ports: Sequence[PortGroup]) -> list[str]:
     """Format port groups, one string per protocol, with adjacent ranges merged."""
     texts = []
     for protocol in (*Protocol, None):
-        ranges = sorted(one for group in ports if group.protocol is protocol for one in group.ranges)
+        ranges = sorted(port_range for group in ports if group.protocol is protocol for port_range in group.ranges)
         joined: list[tuple[int, int]] = []
         for first, last in ranges:
             if joined and joined[-1][1] + 1 == first:

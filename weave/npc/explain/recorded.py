@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from weave.addresses import IPAddress, parse_address
-from weave.api.flows import FlowEndReport, FlowReport
+from weave.api.flows import FlowEndpointReport, FlowReport
 from weave.labels import workload_of
 from weave.npc.endpoints import HOST
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, end_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies, endpoint_of
 from weave.npc.policy.model import Pod, Protocol
 
 Owners = Mapping[IPAddress, str]
@@ -29,68 +29,72 @@ class RecordedConnection:
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class ResolvedFlows:
     """The recorded flows, split into flows that can be evaluated and flows of deleted pods."""
 
     connections: Sequence[RecordedConnection]
     unresolved: Sequence[FlowReport]
 
 
-def locate(policies: Policies, flows: Sequence[FlowReport], owners: Owners) -> Recorded:
+def resolve_flows(policies: Policies, flows: Sequence[FlowReport], owners: Owners) -> ResolvedFlows:
     """Resolve recorded flows to pods. Skip flows from a host to its local pods, which are always allowed."""
-    ends = _Ends(policies, flows, owners)
-    connections, unresolved = [], []
+    endpoints = _EndpointResolver(policies, flows, owners)
+    connections = []
+    unresolved = []
     for flow in flows:
         if _is_from_own_host(flow):
             continue
-        source, destination = ends.find(flow["From"]), ends.find(flow["To"])
+        source = endpoints.find(flow["From"])
+        destination = endpoints.find(flow["To"])
         if source is None or destination is None:
             unresolved.append(flow)
             continue
         protocol = Protocol.__members__.get(flow["Protocol"].upper())
         connections.append(RecordedConnection(flow, PodConnection(source, destination, protocol, flow["Port"])))
-    return Recorded(connections, unresolved)
+    return ResolvedFlows(connections, unresolved)
 
 
 def _is_from_own_host(flow: FlowReport) -> bool:
     return flow["From"]["ContainerID"] == HOST and flow["From"]["NickName"] == flow["To"]["NickName"]
 
 
-class _Ends:
+class _EndpointResolver:
     """Resolves recorded sources and destinations to current pods."""
 
     def __init__(self, policies: Policies, flows: Sequence[FlowReport], owners: Owners) -> None:
         self._policies = policies
         self._flows = flows
         self._owners = owners
-        self._found: dict[tuple[str, str], ConnectionEnd | None] = {}
+        self._cache: dict[tuple[str, str], ConnectionEndpoint | None] = {}
 
-    def find(self, end: FlowEndReport) -> ConnectionEnd | None:
+    def find(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         """Return the current equivalent of a recorded endpoint; None if it was deleted without a replacement."""
-        key = end["Address"], end["ContainerID"]
-        if key not in self._found:
-            self._found[key] = self._present(end) or self._replacement(end)
-        return self._found[key]
+        key = endpoint["Address"], endpoint["ContainerID"]
+        if key not in self._cache:
+            self._cache[key] = self._present(endpoint) or self._replacement(endpoint)
+        return self._cache[key]
 
-    def _present(self, end: FlowEndReport) -> ConnectionEnd | None:
-        address = parse_address(end["Address"])
-        is_present = end["ContainerID"] in ("", HOST, self._owners.get(address))
-        return self._policies.end(address) if is_present else None
+    def _present(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
+        address = parse_address(endpoint["Address"])
+        is_present = endpoint["ContainerID"] in ("", HOST, self._owners.get(address))
+        return self._policies.endpoint(address) if is_present else None
 
-    def _replacement(self, end: FlowEndReport) -> ConnectionEnd | None:
-        pod = self._by_name.get(end["Name"]) or self._by_name.get(workload_of(end["Name"]))
-        return None if pod is None else end_of(pod, parse_address(end["Address"]).version)
+    def _replacement(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
+        pod = self._by_name.get(endpoint["Name"]) or self._by_name.get(workload_of(endpoint["Name"]))
+        return None if pod is None else endpoint_of(pod, parse_address(endpoint["Address"]).version)
 
     @cached_property
     def _by_name(self) -> Mapping[str, Pod]:
         """Index the pods by name, by workload, and by the container DNS names found in the recorded flows."""
         named = [(str(key), pod) for key, pod in self._policies.cluster.pods.items() if not pod.host_network]
         recorded = {
-            (end["Address"], end["ContainerID"]): end for flow in self._flows for end in (flow["From"], flow["To"])
+            (endpoint["Address"], endpoint["ContainerID"]): endpoint
+            for flow in self._flows
+            for endpoint in (flow["From"], flow["To"])
         }
-        for end in recorded.values():
-            present = self._present(end) if end["ContainerID"] else None
+        for endpoint in recorded.values():
+            present = self._present(endpoint) if endpoint["ContainerID"] else None
             if present is not None and present.pod is not None:
-                named.append((end["Name"], present.pod))
-        named.sort(key=lambda item: item[0], reverse=True)  # the first of a workload's pods stands for it
+                named.append((endpoint["Name"], present.pod))
+        named.sort(key=lambda entry: entry[0], reverse=True)  # the first of a workload's pods stands for it
         return {**{workload_of(name): pod for name, pod in named}, **dict(named)}

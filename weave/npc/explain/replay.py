@@ -12,15 +12,15 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 
 from weave.api.flows import FlowReport, PairKey, pair_key
-from weave.api.text.formatting import age, aligned, port_words
+from weave.api.text.formatting import age, aligned, format_port
 from weave.errors import LocalError
 from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_name
-from weave.npc.explain.recorded import Owners, locate
+from weave.npc.explain.recorded import Owners, resolve_flows
 from weave.npc.policy.cilium import origin_of, without_objects
-from weave.npc.policy.evaluator import Decision, Stage, decide
+from weave.npc.policy.evaluator import DirectionDecision, Stage, decide
 from weave.npc.policy.groups import mentions_of
 from weave.npc.policy.matching import PodConnection, Policies
-from weave.npc.policy.model import Cluster, Direction, Key, Tier
+from weave.npc.policy.model import ClusterSnapshot, Direction, Key, Tier
 from weave.npc.policy.requests import NOT_HTTP
 
 DENIED = "denied"
@@ -49,55 +49,63 @@ class ReplayedFlow:
 class Replay:
     """The effect that a policy change would have had on the recorded flows."""
 
-    cuts: Sequence[ReplayedFlow]
+    newly_denied: Sequence[ReplayedFlow]
     """The flows that were allowed and would be denied."""
-    opens: Sequence[ReplayedFlow]
+    newly_allowed: Sequence[ReplayedFlow]
     """The flows that were denied and would be allowed."""
-    gone: Sequence[ReplayedFlow]
+    unresolved_flows: Sequence[ReplayedFlow]
     """The flows that cannot be evaluated, because their source or destination no longer exists."""
-    judged: int
+    evaluated_count: int
     """The number of allowed flows that were evaluated."""
-    limits: Sequence[ReplayedFlow] = field(default_factory=list)
+    newly_restricted: Sequence[ReplayedFlow] = field(default_factory=list)
     """The flows that were fully allowed and would become subject to HTTP rules."""
 
 
-def replay(before: Cluster, after: Cluster, flows: Sequence[FlowReport], owners: Owners) -> Replay:
+def replay(before: ClusterSnapshot, after: ClusterSnapshot, flows: Sequence[FlowReport], owners: Owners) -> Replay:
     """Return the effect of a policy change on the recorded flows. `before` and `after` have the same pods.
 
     Each flow is evaluated against both the old and the new policies. Its recorded verdict is not used for the
     comparison, because the policies may have changed since the flow was recorded.
     """
-    old, new = Policies(before), Policies(after)
-    recorded = locate(new, flows, owners)
-    cuts, opens, limits = [], [], []
+    old = Policies(before)
+    new = Policies(after)
+    recorded = resolve_flows(new, flows, owners)
+    cuts = []
+    opens = []
+    limits = []
     deciding = cache(partial(_deciding, before, after))
     changed = _changed_pods(old, new)
 
-    def denied(flow: FlowReport, decision: Decision) -> ReplayedFlow:
+    def denied(flow: FlowReport, decision: DirectionDecision) -> ReplayedFlow:
         finding = decision.findings[-1]
         return _replayed(flow, decision.direction.value, deciding(finding.stage, finding.policies))
 
-    for one in recorded.connections:
-        if changed.isdisjoint(_governed(one.connection)):
+    for recorded_connection in recorded.connections:
+        if changed.isdisjoint(_governed(recorded_connection.connection)):
             continue
-        was_allowed = one.flow["Verdict"] != DENIED
-        denial = _denial(new, one.connection)
+        was_allowed = recorded_connection.flow["Verdict"] != DENIED
+        denial = _denial(new, recorded_connection.connection)
         if denial is None and was_allowed:
-            unread = replace(one.connection, request=NOT_HTTP)
+            unread = replace(recorded_connection.connection, request=NOT_HTTP)
             limit = _denial(new, unread)
             if limit is not None and _denial(old, unread) is None:
-                limits.append(denied(one.flow, limit))
-        if (denial is None) == was_allowed or (_denial(old, one.connection) is None) != was_allowed:
+                limits.append(denied(recorded_connection.flow, limit))
+        if (denial is None) == was_allowed or (_denial(old, recorded_connection.connection) is None) != was_allowed:
             continue
         if denial is None:
-            opens.append(_replayed(one.flow))
+            opens.append(_replayed(recorded_connection.flow))
         else:
-            cuts.append(denied(one.flow, denial))
+            cuts.append(denied(recorded_connection.flow, denial))
     gone = [_replayed(flow) for flow in recorded.unresolved if flow["Verdict"] != DENIED]
     judged = {
-        (one.flow["From"]["Name"], one.flow["To"]["Name"], one.flow["Protocol"], one.flow["Port"])
-        for one in recorded.connections
-        if one.flow["Verdict"] != DENIED
+        (
+            recorded_connection.flow["From"]["Name"],
+            recorded_connection.flow["To"]["Name"],
+            recorded_connection.flow["Protocol"],
+            recorded_connection.flow["Port"],
+        )
+        for recorded_connection in recorded.connections
+        if recorded_connection.flow["Verdict"] != DENIED
     }
     return Replay(_merged(cuts), _merged(opens), _merged(gone), len(judged), _merged(limits))
 
@@ -108,7 +116,7 @@ def _changed_pods(old: Policies, new: Policies) -> Set[_Governed]:
         (key, direction)
         for key, pod in new.cluster.pods.items()
         for direction in Direction
-        if old.governing(pod, direction) != new.governing(pod, direction)
+        if old.selecting_policies(pod, direction) != new.selecting_policies(pod, direction)
         or any(old.tier(pod, direction, tier) != new.tier(pod, direction, tier) for tier in Tier)
     }
 
@@ -120,27 +128,31 @@ def _governed(connection: PodConnection) -> Iterator[_Governed]:
 
 
 def refused_by_change(
-    before: Cluster, record: Iterable[FlowReport], denied: Sequence[FlowReport], owners: Owners
+    before: ClusterSnapshot, recorded_flows: Iterable[FlowReport], denied: Sequence[FlowReport], owners: Owners
 ) -> list[FlowReport]:
     """Return the flows in `denied` that the old policies, `before`, allowed.
 
-    A flow counts only if the flow history, `record`, also lists it as allowed. A UDP flow only has to be listed,
-    because a denial replaces the earlier verdict of a UDP flow in the history.
+    A flow counts only if the flow history, `recorded_flows`, also lists it as allowed. A UDP flow only has to be
+    listed, because a denial replaces the earlier verdict of a UDP flow in the history.
     """
-    used = {_pair(flow) for flow in record if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
+    used = {_pair(flow) for flow in recorded_flows if flow["Verdict"] != DENIED or flow["Protocol"] == "udp"}
     policies = Policies(before)
-    known = locate(policies, [flow for flow in denied if _pair(flow) in used], owners).connections
-    return [one.flow for one in known if _denial(policies, one.connection) is None]
+    known = resolve_flows(policies, [flow for flow in denied if _pair(flow) in used], owners).connections
+    return [
+        recorded_connection.flow
+        for recorded_connection in known
+        if _denial(policies, recorded_connection.connection) is None
+    ]
 
 
 def _pair(flow: FlowReport) -> PairKey:
     return pair_key(flow["From"], flow["To"], flow["Protocol"], flow["Port"])
 
 
-def _denial(policies: Policies, connection: PodConnection) -> Decision | None:
+def _denial(policies: Policies, connection: PodConnection) -> DirectionDecision | None:
     """Return the decision that denies a connection; None if it is allowed. Skip directions without policies."""
     for pod, direction in ((connection.source.pod, Direction.EGRESS), (connection.destination.pod, Direction.INGRESS)):
-        if pod is None or not (policies.governing(pod, direction) or policies.cluster.cluster_policies):
+        if pod is None or not (policies.selecting_policies(pod, direction) or policies.cluster.cluster_policies):
             continue
         decision = decide(policies, connection, direction)
         if not decision.allowed:
@@ -161,7 +173,9 @@ def _replayed(flow: FlowReport, direction: str = "", policies: tuple[str, ...] =
     )
 
 
-def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str, ...]) -> tuple[str, ...]:
+def _deciding(
+    before: ClusterSnapshot, after: ClusterSnapshot, stage: Stage, policies: tuple[str, ...]
+) -> tuple[str, ...]:
     """Return the policy names to report for a connection that `policies` deny.
 
     If any of `policies` are NetworkPolicies that differ between `before` and `after`, return only the changed ones.
@@ -175,36 +189,36 @@ def _deciding(before: Cluster, after: Cluster, stage: Stage, policies: tuple[str
 
 def _merged(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
     """Merge flows that differ only in the IPs of their client or server; return all flows, most recent first."""
-    found: dict[object, list[ReplayedFlow]] = {}
+    groups: dict[object, list[ReplayedFlow]] = {}
     for flow in flows:
         key = flow.source, flow.destination, flow.protocol, flow.port, flow.direction, flow.policies
-        found.setdefault(key, []).append(flow)
+        groups.setdefault(key, []).append(flow)
     merged = [
         ReplayedFlow(
-            one.source,
-            one.destination,
-            one.protocol,
-            one.port,
+            flow.source,
+            flow.destination,
+            flow.protocol,
+            flow.port,
             sum(flow.connections for flow in alike),
             min(flow.seconds_ago for flow in alike),
-            one.direction,
-            one.policies,
+            flow.direction,
+            flow.policies,
         )
-        for alike in found.values()
-        for one in alike[:1]
+        for alike in groups.values()
+        for flow in alike[:1]
     ]
-    return sorted(merged, key=lambda one: (one.seconds_ago, one.source, one.destination, one.port))
+    return sorted(merged, key=lambda flow: (flow.seconds_ago, flow.source, flow.destination, flow.port))
 
 
 # The change
 
 
-def with_policies(cluster: Cluster, policies: Cluster) -> Cluster:
+def with_policies(cluster: ClusterSnapshot, policies: ClusterSnapshot) -> ClusterSnapshot:
     """Return a copy of `cluster` with its policies replaced by those of the cluster `policies`."""
     return replace(cluster, policies=policies.policies, cluster_policies=policies.cluster_policies)
 
 
-def without(cluster: Cluster, names: Sequence[str], namespace: str) -> Cluster:
+def without(cluster: ClusterSnapshot, names: Sequence[str], namespace: str) -> ClusterSnapshot:
     """Return the cluster without the named policies; raise `LocalError` for an unknown policy name."""
     origins = set()
     for name in names:
@@ -216,7 +230,7 @@ def without(cluster: Cluster, names: Sequence[str], namespace: str) -> Cluster:
     return without_objects(cluster, origins)
 
 
-def unresolved(before: Cluster, after: Cluster) -> list[str]:
+def unresolved(before: ClusterSnapshot, after: ClusterSnapshot) -> list[str]:
     """Return the domain names that the policies in `after` use, but for which `before` has no learned addresses."""
     return sorted(mentions_of([after]).domains - before.domains.keys())
 
@@ -242,18 +256,22 @@ _FOR_TERMINALS = {
 }
 
 
-def replay_text(found: Replay, *, for_terminal: bool = False) -> str:
+def replay_text(result: Replay, *, for_terminal: bool = False) -> str:
     """Format the effect of a policy change on the recorded flows as text."""
     words = _FOR_TERMINALS if for_terminal else _FOR_SCRIPTS
     parts = [
         _table(words[kind], flows)
-        for kind, flows in (("cuts", found.cuts), ("opens", found.opens), ("limits", found.limits))
+        for kind, flows in (
+            ("cuts", result.newly_denied),
+            ("opens", result.newly_allowed),
+            ("limits", result.newly_restricted),
+        )
         if flows
     ]
-    if found.gone:
-        parts.append(words["gone"].format(len(found.gone)))
-    if not found.cuts:
-        parts.append(words["harmless" if found.judged else "empty"].format(found.judged))
+    if result.unresolved_flows:
+        parts.append(words["gone"].format(len(result.unresolved_flows)))
+    if not result.newly_denied:
+        parts.append(words["harmless" if result.evaluated_count else "empty"].format(result.evaluated_count))
     return "\n\n".join(parts)
 
 
@@ -264,24 +282,24 @@ def _table(title: str, flows: Sequence[ReplayedFlow]) -> str:
         (
             flow.source,
             flow.destination,
-            port_words(flow.protocol, flow.port),
+            format_port(flow.protocol, flow.port),
             str(flow.connections or "-"),
             age(flow.seconds_ago),
             f"{', '.join(flow.policies)} ({flow.direction})" if has_policies else "",
         )
         for flow in flows
     ]
-    return "\n".join([f"{title}:", *(f"  {line}" for line in aligned(rows, numbers=(3,)))])
+    return "\n".join([f"{title}:", *(f"  {line}" for line in aligned(rows, numeric_columns=(3,)))])
 
 
-def replay_json(found: Replay) -> dict[str, object]:
+def replay_json(result: Replay) -> dict[str, object]:
     """Return the effect of a policy change on the recorded flows as JSON."""
     return {
-        "cuts": _rows(found.cuts),
-        "opens": _rows(found.opens),
-        "limits": _rows(found.limits),
-        "gone": _rows(found.gone),
-        "judged": found.judged,
+        "cuts": _rows(result.newly_denied),
+        "opens": _rows(result.newly_allowed),
+        "limits": _rows(result.newly_restricted),
+        "gone": _rows(result.unresolved_flows),
+        "judged": result.evaluated_count,
     }
 
 

@@ -19,9 +19,19 @@ from weave.api.flows import FlowQuery, FlowReport, involves
 from weave.labels import parse_labels
 from weave.npc.explain.current_access import CurrentAccess
 from weave.npc.explain.identity import Workload, Workloads
-from weave.npc.explain.recorded import Owners, RecordedConnection, locate
+from weave.npc.explain.recorded import Owners, RecordedConnection, resolve_flows
 from weave.npc.policy.matching import Policies
-from weave.npc.policy.model import DNS_PORT, Cluster, Direction, Key, Operator, Pod, Protocol, Requirement, Selector
+from weave.npc.policy.model import (
+    DNS_PORT,
+    ClusterSnapshot,
+    Direction,
+    Key,
+    Operator,
+    Pod,
+    Protocol,
+    Requirement,
+    Selector,
+)
 from weave.npc.policy.selectors import make_selector, selects
 
 SYSTEM_NAMESPACE = "kube-system"
@@ -61,13 +71,13 @@ class Suggestion:
     """The suggested policies, and the flows that were skipped because their pod no longer exists."""
 
     policies: Sequence[SuggestedPolicy]
-    gone: Sequence[FlowReport]
+    unresolved_flows: Sequence[FlowReport]
     restricted: Sequence[FlowReport] = ()
     """The flows that got no rule, because the rule would allow more than the current policies do."""
 
 
 @dataclass(slots=True)
-class _Seen:
+class _PeerTraffic:
     """The recorded traffic between a workload and one peer."""
 
     ports: set[tuple[Protocol, int]] = field(default_factory=set)
@@ -75,7 +85,7 @@ class _Seen:
     connections: int = 0
     seconds_ago: float = float("inf")
 
-    def add(self, other: "_Seen") -> None:
+    def add(self, other: "_PeerTraffic") -> None:
         """Merge the recorded traffic in `other` into this object."""
         self.ports |= other.ports
         self.names |= other.names
@@ -99,7 +109,7 @@ def to_allow(flows: Sequence[FlowReport], allow: Collection[str] = (), deny: Col
 
 
 def suggest(
-    cluster: Cluster,
+    cluster: ClusterSnapshot,
     flows: Sequence[FlowReport],
     owners: Owners,
     query: str = "",
@@ -113,16 +123,16 @@ def suggest(
     accepts. An `unwanted` flow gets no rule, but its workloads get a policy, because only a policy can deny the flow.
     """
     policies = Policies(cluster)
-    recorded = locate(policies, flows, owners)
+    recorded = resolve_flows(policies, flows, owners)
     workloads = Workloads(cluster)
     traffic: _Traffic = {}
-    for one in recorded.connections:
-        _add(traffic, one, workloads)
-    to_deny = locate(policies, unwanted, owners).connections
+    for recorded_connection in recorded.connections:
+        _add(traffic, recorded_connection, workloads)
+    to_deny = resolve_flows(policies, unwanted, owners).connections
     subjects = {workload for workload, _ in traffic} | {
         workloads.of(pod)
-        for one in to_deny
-        for pod in (one.connection.source.pod, one.connection.destination.pod)
+        for recorded_connection in to_deny
+        for pod in (recorded_connection.connection.source.pod, recorded_connection.connection.destination.pod)
         if pod is not None
     }
     if query:
@@ -132,16 +142,19 @@ def suggest(
         subjects = {workload for workload in subjects if workload.namespace != SYSTEM_NAMESPACE}
     taken = {key: policy.pods for key, policy in cluster.policies.items()}
     domains = {address: name for name, addresses in sorted(cluster.domains.items()) for address in addresses}
-    access, suggested = CurrentAccess(policies), []
+    access = CurrentAccess(policies)
+    suggested = []
     restricted: list[FlowReport] = []
     for workload in sorted(subjects, key=_order):
         has_dns_rule = access.has_any_dns(workload)
         rules = []
         for direction in (Direction.INGRESS, Direction.EGRESS):
             own = [
-                (peer, one)
-                for peer, one in traffic.get((workload, direction), ())
-                if not (has_dns_rule and direction is Direction.EGRESS and one.connection.port == DNS_PORT)
+                (peer, recorded_connection)
+                for peer, recorded_connection in traffic.get((workload, direction), ())
+                if not (
+                    has_dns_rule and direction is Direction.EGRESS and recorded_connection.connection.port == DNS_PORT
+                )
             ]
             rules.append(tuple(_rules(_by_peer(workload, direction, own, access, restricted), domains)))
         suggested.append(SuggestedPolicy(_name(workload, taken), workload, rules[0], rules[1], has_dns_rule))
@@ -167,24 +180,30 @@ def _by_peer(
     connections: Sequence[tuple[_Peer, RecordedConnection]],
     access: CurrentAccess,
     restricted: list[FlowReport],
-) -> Mapping[_Peer, _Seen]:
+) -> Mapping[_Peer, _PeerTraffic]:
     """Aggregate a workload's recorded connections by peer.
 
     If a rule for a flow would allow more than the current policies do, skip the flow and append it to `restricted`.
     """
-    peers: dict[_Peer, _Seen] = {}
-    for peer, one in connections:
-        flow, protocol, port = one.flow, one.connection.protocol, one.connection.port
+    peers: dict[_Peer, _PeerTraffic] = {}
+    for peer, recorded_connection in connections:
+        flow = recorded_connection.flow
+        protocol = recorded_connection.connection.protocol
+        port = recorded_connection.connection.port
         assert protocol is not None
         if flow["Verdict"] == "allowed" and not access.is_open(workload, direction, peer, protocol, port):
             restricted.append(flow)
             continue
         name = flow["To"]["Name"] if direction is Direction.EGRESS else flow["From"]["Name"]
-        peers.setdefault(peer, _Seen()).add(_Seen({(protocol, port)}, {name}, flow["Connections"], flow["SecondsAgo"]))
+        peers.setdefault(peer, _PeerTraffic()).add(
+            _PeerTraffic({(protocol, port)}, {name}, flow["Connections"], flow["SecondsAgo"])
+        )
     return peers
 
 
-def pods_named(cluster: Cluster, connections: Sequence[RecordedConnection], query: str, namespace: str) -> list[Pod]:
+def pods_named(
+    cluster: ClusterSnapshot, connections: Sequence[RecordedConnection], query: str, namespace: str
+) -> list[Pod]:
     """Return the pods that `query` selects: labels (`app=web`), `[NAMESPACE/]POD`, or a filter of `weave flows`."""
     pods = [pod for pod in cluster.pods.values() if not pod.host_network]
     if "=" in query:
@@ -194,20 +213,29 @@ def pods_named(cluster: Cluster, connections: Sequence[RecordedConnection], quer
         return [pod for pod in pods if pod.namespace == namespace and selects(selector, pod.labels)]
     place, slash, name = query.rpartition("/")
     key = Key(place if slash else namespace, name)
-    found = [pod for pod in pods if Key(pod.namespace, pod.name) == key]
-    client, server = FlowQuery(source=query), FlowQuery(destination=query)
-    found += [pod for one in connections if (pod := one.connection.source.pod) and client.matches(one.flow)]
-    found += [pod for one in connections if (pod := one.connection.destination.pod) and server.matches(one.flow)]
-    return found
+    matching = [pod for pod in pods if Key(pod.namespace, pod.name) == key]
+    client = FlowQuery(source=query)
+    server = FlowQuery(destination=query)
+    matching += [
+        pod
+        for recorded_connection in connections
+        if (pod := recorded_connection.connection.source.pod) and client.matches(recorded_connection.flow)
+    ]
+    matching += [
+        pod
+        for recorded_connection in connections
+        if (pod := recorded_connection.connection.destination.pod) and server.matches(recorded_connection.flow)
+    ]
+    return matching
 
 
 def _order(workload: Workload) -> tuple[str, str, str]:
-    return workload.namespace, workload.title, str(workload.pods[0])
+    return workload.namespace, workload.display_name, str(workload.pods[0])
 
 
 def _name(workload: Workload, taken: dict[Key, Selector]) -> str:
     """Return a unique policy name for a workload. An existing policy with the same selector keeps its name."""
-    base = _NOT_IN_NAMES.sub("-", workload.title.lower())[:MAX_TITLE_CHARACTERS].strip("-") or "pods"
+    base = _NOT_IN_NAMES.sub("-", workload.display_name.lower())[:MAX_TITLE_CHARACTERS].strip("-") or "pods"
     for number in count(1):
         key = Key(workload.namespace, f"{base}-seen" + (f"-{number}" if number > 1 else ""))
         if taken.setdefault(key, workload.selector) == workload.selector:
@@ -215,33 +243,40 @@ def _name(workload: Workload, taken: dict[Key, Selector]) -> str:
     raise AssertionError
 
 
-def _rules(peers: Mapping[_Peer, _Seen], domains: Mapping[IPAddress, str]) -> Iterator[SuggestedRule]:
+def _rules(peers: Mapping[_Peer, _PeerTraffic], domains: Mapping[IPAddress, str]) -> Iterator[SuggestedRule]:
     """Yield one rule per peer workload, and one rule per group of peer addresses that use the same ports."""
-    workloads = {peer: seen for peer, seen in peers.items() if isinstance(peer, Workload)}
+    workloads = {peer: peer_traffic for peer, peer_traffic in peers.items() if isinstance(peer, Workload)}
     for workload in sorted(workloads, key=_order):
         yield _rule(workload, (), workloads[workload])
-    addresses: dict[Ports, tuple[set[IPAddress], _Seen]] = {}
-    for peer, seen in peers.items():
+    addresses: dict[Ports, tuple[set[IPAddress], _PeerTraffic]] = {}
+    for peer, peer_traffic in peers.items():
         if not isinstance(peer, Workload):
-            together, total = addresses.setdefault(_sorted(seen), (set(), _Seen()))
+            together, total = addresses.setdefault(_sorted(peer_traffic), (set(), _PeerTraffic()))
             together.add(peer)
-            total.add(seen)
+            total.add(peer_traffic)
             total.names = total.names - {str(peer)} | ({domains[peer]} if peer in domains else set())
     for ports in sorted(addresses, key=lambda ports: [(protocol.value, port) for protocol, port in ports]):
         together, total = addresses[ports]
         yield _rule(None, _blocks(together), total)
 
 
-def _rule(workload: Workload | None, blocks: tuple[str, ...], seen: _Seen) -> SuggestedRule:
-    return SuggestedRule(workload, blocks, _sorted(seen), tuple(sorted(seen.names)), seen.connections, seen.seconds_ago)
+def _rule(workload: Workload | None, blocks: tuple[str, ...], peer_traffic: _PeerTraffic) -> SuggestedRule:
+    return SuggestedRule(
+        workload,
+        blocks,
+        _sorted(peer_traffic),
+        tuple(sorted(peer_traffic.names)),
+        peer_traffic.connections,
+        peer_traffic.seconds_ago,
+    )
 
 
-def _sorted(seen: _Seen) -> Ports:
-    return tuple(sorted(seen.ports, key=lambda one: (one[0].value, one[1])))
+def _sorted(peer_traffic: _PeerTraffic) -> Ports:
+    return tuple(sorted(peer_traffic.ports, key=lambda port: (port[0].value, port[1])))
 
 
 def _blocks(addresses: Set[IPAddress]) -> tuple[str, ...]:
     """Return the fewest CIDR blocks that cover exactly these addresses."""
-    four = collapse_addresses(IPv4Network(one) for one in addresses if isinstance(one, IPv4Address))
-    six = collapse_addresses(IPv6Network(one) for one in addresses if isinstance(one, IPv6Address))
+    four = collapse_addresses(IPv4Network(address) for address in addresses if isinstance(address, IPv4Address))
+    six = collapse_addresses(IPv6Network(address) for address in addresses if isinstance(address, IPv6Address))
     return tuple(map(str, (*four, *six)))

@@ -12,7 +12,9 @@ from weave.npc.policy.model import DNS_PORT, Direction, Operator, Protocol, Sele
 
 Manifest = Mapping[str, object]
 PEERS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
-DNS_RULE: Manifest = {"ports": [{"port": DNS_PORT, "protocol": one.value} for one in (Protocol.UDP, Protocol.TCP)]}
+DNS_RULE: Manifest = {
+    "ports": [{"port": DNS_PORT, "protocol": protocol.value} for protocol in (Protocol.UDP, Protocol.TCP)]
+}
 MAX_NAMES = 3
 """A comment lists at most this many peers."""
 _PLAIN = re.compile(r"[A-Za-z][\w./-]*|\d+(\.\d+){3}/\d+", re.ASCII)
@@ -23,9 +25,9 @@ _NO_TEXTS = ("true", "false", "yes", "no", "on", "off", "null", "y", "n")
 # Manifests
 
 
-def suggestion_json(found: Suggestion) -> Manifest:
+def suggestion_json(suggestion: Suggestion) -> Manifest:
     """Return the policies as a List for `kubectl apply`."""
-    return {"apiVersion": "v1", "kind": "List", "items": [_manifest(policy) for policy in found.policies]}
+    return {"apiVersion": "v1", "kind": "List", "items": [_manifest(policy) for policy in suggestion.policies]}
 
 
 def _manifest(policy: SuggestedPolicy) -> Manifest:
@@ -72,37 +74,41 @@ def _peer(workload: Workload, namespace: str) -> Manifest:
 
 
 def _selector(selector: Selector) -> Manifest:
-    labels = {one.key: min(one.values) for one in selector.requirements if one.operator is Operator.IN}
+    labels = {
+        requirement.key: min(requirement.values)
+        for requirement in selector.requirements
+        if requirement.operator is Operator.IN
+    }
     others = [
-        {"key": one.key, "operator": one.operator.value}
-        for one in selector.requirements
-        if one.operator is not Operator.IN
+        {"key": requirement.key, "operator": requirement.operator.value}
+        for requirement in selector.requirements
+        if requirement.operator is not Operator.IN
     ]
     return {**({"matchLabels": labels} if labels else {}), **({"matchExpressions": others} if others else {})}
 
 
 def _comment(rule: SuggestedRule, preposition: str) -> str:
-    names = f"{preposition} {_some(rule.names)}: " if rule.names else ""
+    names = f"{preposition} {_first_names(rule.names)}: " if rule.names else ""
     times = f"{rule.connections} connection{'' if rule.connections == 1 else 's'}, " if rule.connections else ""
     return f"{names}{times}last {age(rule.seconds_ago)} ago"
 
 
-def _some(names: Sequence[str]) -> str:
+def _first_names(names: Sequence[str]) -> str:
     return first_names([name if name.isprintable() else ascii(name) for name in names], MAX_NAMES)
 
 
 # YAML
 
 
-def suggestion_yaml(found: Suggestion, since: str) -> str:
+def suggestion_yaml(suggestion: Suggestion, since: str) -> str:
     """Return the policies as YAML documents for the user to review and apply."""
-    return "\n".join("\n".join(_document(policy, since)) for policy in found.policies)
+    return "\n".join("\n".join(_document(policy, since)) for policy in suggestion.policies)
 
 
 def _document(policy: SuggestedPolicy, since: str) -> Iterator[str]:
     yield "---"
-    yield f"# What {_some([str(key) for key in policy.workload.pods])} did in the last {since}."
-    if not any(one.operator is Operator.IN for one in policy.workload.selector.requirements):
+    yield f"# What {_first_names([str(key) for key in policy.workload.pods])} did in the last {since}."
+    if not any(requirement.operator is Operator.IN for requirement in policy.workload.selector.requirements):
         yield "# These pods have no distinguishing label, so they share this policy. Label them to separate them."
     yield from _lines(_head(policy))
     yield "spec:"
@@ -125,8 +131,8 @@ def _lines(value: Manifest | Sequence[object]) -> Iterator[str]:
             else:
                 yield f"{_scalar(key)}: {_scalar(inner)}"
         return
-    for item in value:
-        lines = _lines(item) if isinstance(item, Mapping | list) else iter([_scalar(item)])
+    for element in value:
+        lines = _lines(element) if isinstance(element, Mapping | list) else iter([_scalar(element)])
         yield f"- {next(lines)}"
         yield from (f"  {line}" for line in lines)
 

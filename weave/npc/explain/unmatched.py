@@ -12,9 +12,9 @@ from weave.npc.policy.matching import Policies, rules_of, tier_rules_of
 from weave.npc.policy.model import (
     DNS_PORT,
     BlockPeer,
-    Cluster,
     ClusterPeer,
     ClusterPolicy,
+    ClusterSnapshot,
     Direction,
     Labels,
     NetworkPolicy,
@@ -33,7 +33,7 @@ from weave.npc.policy.selectors import EVERYTHING, describe, selects
 
 
 @dataclass(frozen=True, slots=True)
-class Unmatched:
+class UnmatchedSelector:
     """A selector that matches no pod or node."""
 
     policy: str
@@ -42,31 +42,31 @@ class Unmatched:
     """A description of the selector and its place in the policy."""
 
 
-def unmatched(cluster: Cluster, namespaces: Collection[str] | None = None) -> Iterator[Unmatched]:
+def unmatched(cluster: ClusterSnapshot, namespaces: Collection[str] | None = None) -> Iterator[UnmatchedSelector]:
     """Yield the policy selectors that match no pod or node.
 
     All cluster policies are checked. NetworkPolicies are checked only in `namespaces` (None means all namespaces).
     """
-    pods = _Pods(cluster)
-    for key, policy in sorted(cluster.policies.items(), key=lambda item: str(item[0])):
+    pods = _PodLabelIndex(cluster)
+    for key, policy in sorted(cluster.policies.items(), key=lambda entry: str(entry[0])):
         if namespaces is not None and policy.namespace not in namespaces:
             continue
-        if policy.pods != EVERYTHING and not pods.have(policy.pods, None, policy.namespace):
-            yield Unmatched(str(key), f"podSelector {describe(policy.pods)}")
+        if policy.pods != EVERYTHING and not pods.any_pod_matches(policy.pods, None, policy.namespace):
+            yield UnmatchedSelector(str(key), f"podSelector {describe(policy.pods)}")
         for direction in Direction:
             peers = chain.from_iterable(rule.peers or () for rule in rules_of(policy, direction) or ())
             yield from _peers(str(key), direction, peers, pods, policy.namespace)
     for name, subject in sorted(cluster.cluster_policies.items()):
-        if (subject.namespaces, subject.pods) != (EVERYTHING, EVERYTHING) and not pods.have(
+        if (subject.namespaces, subject.pods) != (EVERYTHING, EVERYTHING) and not pods.any_pod_matches(
             subject.pods, subject.namespaces, ""
         ):
-            yield Unmatched(name, f"subject {describe_peer(PodPeer(subject.namespaces, subject.pods))}")
+            yield UnmatchedSelector(name, f"subject {describe_peer(PodPeer(subject.namespaces, subject.pods))}")
         for direction in Direction:
             peers = chain.from_iterable(rule.peers for rule in tier_rules_of(subject, direction))
             yield from _peers(name, direction, peers, pods, "")
 
 
-def ineffective_peers(cluster: Cluster) -> Iterator[tuple[str, str]]:
+def ineffective_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str, str]]:
     """Yield a policy name and a warning for each node, service, CIDR or cluster peer that cannot match as written."""
     policies = Policies(cluster)
     named: list[tuple[object, NetworkPolicy | ClusterPolicy]] = [
@@ -114,43 +114,47 @@ def _why_ineffective(policies: Policies, peer: Peer, rules: Sequence[PolicyRule 
 
 
 def _peers(
-    policy: str, direction: Direction, peers: Iterator[Peer], pods: "_Pods", own_namespace: str
-) -> Iterator[Unmatched]:
+    policy: str, direction: Direction, peers: Iterator[Peer], pods: "_PodLabelIndex", own_namespace: str
+) -> Iterator[UnmatchedSelector]:
     for peer in dict.fromkeys(peers):
         is_unmatched = False
         if isinstance(peer, PodPeer):
-            is_unmatched = not _only_excludes(peer) and not pods.have(peer.pods, peer.namespaces, own_namespace)
+            is_unmatched = not _only_excludes(peer) and not pods.any_pod_matches(
+                peer.pods, peer.namespaces, own_namespace
+            )
         elif isinstance(peer, NodePeer):
-            is_unmatched = peer.nodes != EVERYTHING and not pods.are_on(peer.nodes)
+            is_unmatched = peer.nodes != EVERYTHING and not pods.any_node_matches(peer.nodes)
         if is_unmatched:
-            yield Unmatched(policy, f"{direction.value} {PREPOSITIONS[direction]} {describe_peer(peer)}")
+            yield UnmatchedSelector(policy, f"{direction.value} {PREPOSITIONS[direction]} {describe_peer(peer)}")
 
 
 def _only_excludes(peer: PodPeer) -> bool:
     """Return whether a peer's selector has only negative conditions. Such a selector may legitimately match nothing."""
     return peer.namespaces is not None and all(
-        one.operator in (Operator.NOT_IN, Operator.DOES_NOT_EXIST)
-        for one in (*peer.namespaces.requirements, *peer.pods.requirements)
+        requirement.operator in (Operator.NOT_IN, Operator.DOES_NOT_EXIST)
+        for requirement in (*peer.namespaces.requirements, *peer.pods.requirements)
     )
 
 
-class _Pods:
+class _PodLabelIndex:
     """An index of the distinct pod label sets, which is much smaller than the list of pods."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        found: dict[str, dict[tuple[tuple[str, str], ...], Labels]] = defaultdict(dict)
+    def __init__(self, cluster: ClusterSnapshot) -> None:
+        by_namespace: dict[str, dict[tuple[tuple[str, str], ...], Labels]] = defaultdict(dict)
         for pod in cluster.pods.values():
-            found[pod.namespace].setdefault(tuple(sorted(pod.labels.items())), pod.labels)
-        self._labels: Mapping[str, Collection[Labels]] = {name: rows.values() for name, rows in found.items()}
-        self._namespaces = {name: (row.labels if (row := cluster.namespaces.get(name)) else {}) for name in found}
+            by_namespace[pod.namespace].setdefault(tuple(sorted(pod.labels.items())), pod.labels)
+        self._labels: Mapping[str, Collection[Labels]] = {name: rows.values() for name, rows in by_namespace.items()}
+        self._namespaces = {
+            name: (row.labels if (row := cluster.namespaces.get(name)) else {}) for name in by_namespace
+        }
         self._nodes = [node.labels for node in cluster.nodes.values()]
         self._known: dict[tuple[Selector, Selector | str], bool] = {}
 
-    def are_on(self, nodes: Selector) -> bool:
+    def any_node_matches(self, nodes: Selector) -> bool:
         """Return whether the selector matches any node."""
         return any(selects(nodes, labels) for labels in self._nodes)
 
-    def have(self, pods: Selector, namespaces: Selector | None, own_namespace: str) -> bool:
+    def any_pod_matches(self, pods: Selector, namespaces: Selector | None, own_namespace: str) -> bool:
         """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
         key = (pods, own_namespace if namespaces is None else namespaces)
         if key not in self._known:

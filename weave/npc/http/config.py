@@ -9,12 +9,27 @@ are not decrypted; they are filtered by the SNI in the ClientHello.
 
 import re
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from weave.npc.policy.requests import AMBIGUOUS, ENCODED_DELIMITER, PLACEHOLDER
 
 MIN_VERSION = (2, 6)
-PORTS = {(False, False): 15001, (False, True): 15002, (True, False): 15003, (True, True): 15004}
-"""The port of each listener, by (the server's port allows TLS, the client was masqueraded).
+
+
+class Listener(NamedTuple):
+    """One of haproxy's listeners: whether the server's port allows TLS, and whether the client was masqueraded."""
+
+    is_tls: bool
+    is_masqueraded: bool
+
+
+PORTS = {
+    Listener(is_tls=False, is_masqueraded=False): 15001,
+    Listener(is_tls=False, is_masqueraded=True): 15002,
+    Listener(is_tls=True, is_masqueraded=False): 15003,
+    Listener(is_tls=True, is_masqueraded=True): 15004,
+}
+"""The port of each listener.
 
 The listeners for TLS start in TCP mode and switch to HTTP. haproxy loses a request if the client's FIN arrives before
 the switch, so ports without TLS rules use listeners in HTTP mode."""
@@ -219,21 +234,19 @@ def configuration(processors: int, *, has_ipv6: bool) -> str:
     tls = _filled(
         _FIND_SUBJECTS + _PREPARE_TLS + _EVALUATE + _ANSWER_TLS, {"RULE": "tcp-request content", "KIND": "TLS "}
     )
-    frontends = {
-        False: _FRONTEND + http + _CHOOSE_HTTP,
-        True: _FRONTEND + _DETECT_TLS + http + _CHOOSE_TLS + _CHOOSE_HTTP,
-    }
+    http_frontend = _FRONTEND + http + _CHOOSE_HTTP
+    tls_frontend = _FRONTEND + _DETECT_TLS + http + _CHOOSE_TLS + _CHOOSE_HTTP
     per_family = (
         "".join(
             _filled(
-                frontend,
+                tls_frontend if is_tls else http_frontend,
                 {
                     "MODE": "tcp" if is_tls else "http",
-                    "PORT": PORTS[is_tls, False],
-                    "MASQUERADED_PORT": PORTS[is_tls, True],
+                    "PORT": PORTS[Listener(is_tls, is_masqueraded=False)],
+                    "MASQUERADED_PORT": PORTS[Listener(is_tls, is_masqueraded=True)],
                 },
             )
-            for is_tls, frontend in frontends.items()
+            for is_tls in (False, True)
         )
         + _BACKENDS
         + tls
@@ -269,4 +282,4 @@ def configuration(processors: int, *, has_ipv6: bool) -> str:
 
 def _filled(text: str, values: Mapping[str, object]) -> str:
     """Replace the @NAME@ placeholders for which a value is given."""
-    return re.sub("@([A-Z0-9_]+)@", lambda found: str(values.get(found[1], found[0])), text)
+    return re.sub("@([A-Z0-9_]+)@", lambda match: str(values.get(match[1], match[0])), text)

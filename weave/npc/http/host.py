@@ -42,10 +42,10 @@ async def require_programs() -> None:
 
 def require_version(program: str, output: str, minimum: tuple[int, ...]) -> None:
     """Raise `EnvironmentFailure` if the version in a program's output is below the minimum."""
-    found = re.search(r"[0-9]+(\.[0-9]+)+", output)
-    if found is not None and tuple(map(int, found[0].split("."))) < minimum:
+    match = re.search(r"[0-9]+(\.[0-9]+)+", output)
+    if match is not None and tuple(map(int, match[0].split("."))) < minimum:
         raise EnvironmentFailure(
-            f"{program} {found[0]} is too old, so ports with HTTP rules stay closed; install "
+            f"{program} {match[0]} is too old, so ports with HTTP rules stay closed; install "
             f"{program} {'.'.join(map(str, minimum))} or newer"
         )
 

@@ -13,8 +13,8 @@ A match cannot span two fields of that string: patterns never match their field'
 misplaced space is rejected. A URL path that servers interpret differently, such as one with a `..` segment, is replaced
 by a carriage return, which only the rules that allow every path match.
 
-haproxy cannot change several maps atomically. So server and client ids carry a generation, and `steps` orders the
-updates so that every request sees either only old or only new rules.
+haproxy cannot change several maps atomically. So server and client ids carry a generation, and `update_steps` orders
+the updates so that every request sees either only old or only new rules.
 """
 
 import re
@@ -56,16 +56,17 @@ class Maps:
         return {"servers": self.servers, "clients": self.clients, "outside": self.outside, "rules": self.rules}[name]
 
 
-def maps_of(plan: RequestPlan, generation: int, former: Sequence[str] = ()) -> Maps:
+def maps_of(plan: RequestPlan, generation: int, previous_ids: Sequence[str] = ()) -> Maps:
     """Compile the HTTP rules into haproxy maps.
 
-    `former` lists the servers whose HTTP rules were removed; the maps allow all requests to these servers.
+    `previous_ids` lists the servers whose HTTP rules were removed; the maps allow all requests to these servers.
     """
     numbers: dict[object, str] = {}
-    servers, rules = [], [_escaped(f"^{_ANY_KIND}{_OPEN} ")]
+    servers = []
+    rules = [_escaped(f"^{_ANY_KIND}{_OPEN} ")]
     for name, server in (
-        *((f"{address}:{port}", found) for (address, port), found in plan.servers.items()),
-        *((f"{address}>{port}", found) for (address, port), found in plan.senders.items()),
+        *((f"{address}:{port}", requests) for (address, port), requests in plan.servers.items()),
+        *((f"{address}>{port}", requests) for (address, port), requests in plan.senders.items()),
     ):
         identity = (server.policies, tuple(server.opened.items()))
         if identity not in numbers:
@@ -78,7 +79,7 @@ def maps_of(plan: RequestPlan, generation: int, former: Sequence[str] = ()) -> M
         )
         servers.append((name, f"{numbers[identity]}|{'headers' if has_headers else ''}|{_printable(server.policies)}"))
     known = {name for name, _ in servers}
-    servers += [(name, f"{_OPEN}||") for name in former if name not in known]
+    servers += [(name, f"{_OPEN}||") for name in previous_ids if name not in known]
     clients, outside = (
         tuple((str(network), f",{group}g{generation},") for network, group in peers.items())
         for peers in (plan.clients, plan.outside)
@@ -96,18 +97,27 @@ def _rules(number: str, server: PortRequests, generation: int) -> Iterator[str]:
         _rule(f"{number} [^ ]*,(?:{'|'.join(map(str, allowed))})g{generation},[^ ]* ", pattern)
         for pattern, allowed in clients.items()
     )
-    return (_escaped(f"^{_joined(batch)}") for batch in _batches(rules))
+    return (_escaped(f"^{_combined_regex(batch)}") for batch in _batches(rules))
 
 
-def _rule(ends: str, pattern: ContentPattern | None) -> Rule:
+def _rule(endpoint_ids: str, pattern: ContentPattern | None) -> Rule:
     """Return the parts of the haproxy regex that allows a request pattern; a pattern of None allows all requests."""
     if pattern is None:
-        return (f"{_ANY_KIND}{ends}",)
+        return (f"{_ANY_KIND}{endpoint_ids}",)
     if isinstance(pattern, ServerNamePattern):
-        return f"TLS {ends}", *_split(domain_expression(pattern.name)), f"$(?!{_LINE[1]})"
+        return f"TLS {endpoint_ids}", *_split(domain_expression(pattern.name)), f"$(?!{_LINE[1]})"
     method, host = (_split(confined(field or ".*", " ")) for field in (pattern.method, pattern.host))
     path = ("[^\n]*",) if pattern.path in ANY_PATH else _split(confined(pattern.path, _LINE))
-    return ends, *method, " ", *host, " ", *path, f"(?={_LINE})", "".join(_header(*one) for one in pattern.headers)
+    return (
+        endpoint_ids,
+        *method,
+        " ",
+        *host,
+        " ",
+        *path,
+        f"(?={_LINE})",
+        "".join(_header(*header) for header in pattern.headers),
+    )
 
 
 def _split(expression: str) -> Rule:
@@ -128,23 +138,24 @@ def _batches(rules: Sequence[Rule]) -> Iterator[Sequence[Rule]]:
         length += sum(map(unrolled_length, rule[shared:])) + len("(?:|)")
         if batch and length > MAX_JOINED_CHARACTERS:
             yield batch
-            batch, length = [], sum(map(unrolled_length, rule))
+            batch = []
+            length = sum(map(unrolled_length, rule))
         batch.append(rule)
     if batch:
         yield batch
 
 
-def _joined(rules: Sequence[Rule]) -> str:
+def _combined_regex(rules: Sequence[Rule]) -> str:
     """Return one regex that matches any of the sorted HTTP rules, with common prefixes and suffixes factored out."""
     if len(rules) == 1 or not rules[0]:
         return "".join(rules[0])
     beginnings: dict[str, list[str]] = {}
     for first, same in groupby(rules, itemgetter(0)):
-        beginnings.setdefault(_joined([rule[1:] for rule in same]), []).append(first)
-    return _either([_either(firsts) + rest for rest, firsts in beginnings.items()])
+        beginnings.setdefault(_combined_regex([rule[1:] for rule in same]), []).append(first)
+    return _alternation([_alternation(firsts) + rest for rest, firsts in beginnings.items()])
 
 
-def _either(branches: Sequence[str]) -> str:
+def _alternation(branches: Sequence[str]) -> str:
     return branches[0] if len(branches) == 1 else f"(?:{'|'.join(branches)})"
 
 
@@ -168,10 +179,11 @@ def _printable(text: str) -> str:
     return "".join(letter for letter in text if letter.isascii() and letter.isprintable() and letter != "|")
 
 
-def steps(old: Maps, new: Maps) -> Iterator[tuple[str, Rows]]:
+def update_steps(old: Maps, new: Maps) -> Iterator[tuple[str, Rows]]:
     """Yield the haproxy map updates in the order in which they must be loaded."""
     for name in ("clients", "outside"):
-        before, after = dict(old.rows(name)), dict(new.rows(name))
+        before = dict(old.rows(name))
+        after = dict(new.rows(name))
         yield name, tuple((network, _group(before, network) + _group(after, network)) for network in before | after)
     yield "rules", tuple(dict((*old.rules, *new.rules)).items())
     yield "servers", new.servers
@@ -198,10 +210,10 @@ def read_rows(output: str) -> Rows:
 
 def read_counts(output: str) -> Mapping[tuple[str, str], int]:
     """Parse the numbers of allowed and denied requests, by policy."""
-    found = re.findall(r"key=(.*?) use=.* gpc0=([0-9]+) gpc1=([0-9]+)", output)
+    matches = re.findall(r"key=(.*?) use=.* gpc0=([0-9]+) gpc1=([0-9]+)", output)
     return {
         (policies.replace("\\", ""), verdict): count
-        for policies, total, refused in found
+        for policies, total, refused in matches
         if policies
         for verdict, count in (("allowed", int(total) - int(refused)), ("refused", int(refused)))
     }
@@ -211,10 +223,10 @@ def latest_generation(maps: Maps) -> int:
     """Return the highest generation number in the server and client ids of haproxy's maps; 0 if there are none."""
     return max(
         (
-            int(found)
+            int(generation)
             for rows in (maps.servers, maps.clients, maps.outside)
             for _, value in rows
-            for found in re.findall(r"[0-9]g([0-9]+)", value)
+            for generation in re.findall(r"[0-9]g([0-9]+)", value)
         ),
         default=0,
     )

@@ -130,7 +130,7 @@ async def start_proxy(bridge: str, mac: str, mtu: int, gateway: str, directory: 
         )
 
 
-async def ended(pid: int) -> None:
+async def wait_for_exit(pid: int) -> None:
     """Wait until a process has exited. The process need not be a child."""
     try:
         process = os.pidfd_open(pid)

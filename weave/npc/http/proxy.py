@@ -29,8 +29,8 @@ from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, conf
 from weave.npc.http.control import ProxyControl
 from weave.npc.http.denial_log import DeniedRequest, read_denials
 from weave.npc.http.host import is_privileged, list_links, require_programs, require_steering
-from weave.npc.http.maps import Maps, as_mapping, latest_generation, map_text, maps_of, steps
-from weave.npc.http.namespace import DENIAL_LOG, FILES_DIRECTORY, PID, WATCHDOG_PID, ended, start_proxy
+from weave.npc.http.maps import Maps, as_mapping, latest_generation, map_text, maps_of, update_steps
+from weave.npc.http.namespace import DENIAL_LOG, FILES_DIRECTORY, PID, WATCHDOG_PID, start_proxy, wait_for_exit
 from weave.npc.http.sidecar import request_proxy
 from weave.npc.policy.model import Direction, JoinedEndpoint
 from weave.npc.ruleset.model import Steering
@@ -55,11 +55,11 @@ def static_routes(endpoints: Sequence[RouterEndpoint], joined: Sequence[JoinedEn
     The proxy cannot use ARP, because other hosts have no forwarding entry for its MAC and could not reply. The
     endpoints of `joined` clusters are in no local subnet, so each of their addresses gets a host route.
     """
-    remote = [(address, one.mac) for one in joined if one.mac for address in one.addresses]
-    neighbours = [*((address, one.mac) for one in endpoints for address in one.addresses), *remote]
+    remote = [(address, endpoint.mac) for endpoint in joined if endpoint.mac for address in endpoint.addresses]
+    neighbours = [*((address, endpoint.mac) for endpoint in endpoints for address in endpoint.addresses), *remote]
     return frozenset(
         [
-            *(f"route {network}" for one in endpoints for network in one.networks),
+            *(f"route {network}" for endpoint in endpoints for network in endpoint.networks),
             *(f"route {address}" for address, _ in remote),
             *(f"neigh {address} lladdr {mac} nud permanent" for address, mac in neighbours),
         ]
@@ -70,10 +70,10 @@ def host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
     """Map each local container IP to this host's IP in the same subnet."""
     subnets = {
         subnet: str(address)
-        for one in endpoints
-        if one.is_local and one.is_host
-        for subnet in map(ip_network, one.networks)
-        for address in reversed(one.addresses)
+        for endpoint in endpoints
+        if endpoint.is_local and endpoint.is_host
+        for subnet in map(ip_network, endpoint.networks)
+        for address in reversed(endpoint.addresses)
         if address in subnet
     }
     return {
@@ -95,10 +95,10 @@ def server_ports(
     by_alias = {link.get("ifalias"): link["ifname"] for link in links}
     names = {
         address: name
-        for one in endpoints
-        if one.is_local
-        if (name := by_alias.get(f"{one.container} {one.interface}"))
-        for address in one.addresses
+        for endpoint in endpoints
+        if endpoint.is_local
+        if (name := by_alias.get(f"{endpoint.container} {endpoint.interface}"))
+        for address in endpoint.addresses
     }
     return {f"{address} . {port}": names[address] for address, port in plan.servers if address in names}
 
@@ -108,7 +108,12 @@ def _ifindexes(links: Sequence[Mapping[str, Any]]) -> dict[str, int]:
 
 
 def _local_addresses(endpoints: Sequence[RouterEndpoint]) -> list[IPAddress]:
-    return [address for one in endpoints if one.is_local and not one.is_host for address in one.addresses]
+    return [
+        address
+        for endpoint in endpoints
+        if endpoint.is_local and not endpoint.is_host
+        for address in endpoint.addresses
+    ]
 
 
 @dataclass(slots=True)
@@ -141,7 +146,7 @@ class HttpProxy:
     _generation: int = 0
     _loaded: tuple[RequestPlan | None, Maps] | None = None
     """The plan and maps that the proxy has loaded. The plan is None for an adopted proxy."""
-    _set: frozenset[str] = frozenset()
+    _routes: frozenset[str] = frozenset()
     """The routes and neighbours in the namespace of the proxy, as `ip` writes them."""
     _host_ips: Mapping[str, str] | None = None
     """The contents of the map `HOST_IPS`; None if unknown."""
@@ -175,7 +180,7 @@ class HttpProxy:
             self.changed()
             await trio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
-    async def follow(
+    async def load_rules(
         self, plan: RequestPlan, endpoints: Sequence[RouterEndpoint], joined: Sequence[JoinedEndpoint] = ()
     ) -> Steering | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
@@ -201,11 +206,12 @@ class HttpProxy:
             self._ports = _ifindexes(links)
         except (EnvironmentFailure, OSError) as exc:  # the plan may be half loaded; a new proxy loads all of it
             log.error("restarting the HTTP proxy", extra=fields(reason=exc))  # noqa: TRY400
-            self._is_ready, self._failure = False, str(exc)
+            self._is_ready = False
+            self._failure = str(exc)
             self._scope.cancel()
             return None
-        servers = {f"{address} . {port}": found.free for (address, port), found in plan.servers.items()}
-        clients = {f"{address} . {port}": found.proxied for (address, port), found in plan.senders.items()}
+        servers = {f"{address} . {port}": requests.free for (address, port), requests in plan.servers.items()}
+        clients = {f"{address} . {port}": requests.proxied for (address, port), requests in plan.senders.items()}
         return Steering(
             self._mac,
             self._ports,
@@ -244,13 +250,14 @@ class HttpProxy:
         if not self._pid:
             await self._start()
         async with trio.open_nursery() as nursery:
-            self._scope, self._failure = nursery.cancel_scope, ""
-            for task in (self._announce, self._read_denials, self._watch_ports):
-                nursery.start_soon(self._attempt, task)
-            await ended(self._pid)
+            self._scope = nursery.cancel_scope
+            self._failure = ""
+            for task in (self._wait_until_ready, self._read_denials, self._watch_ports):
+                nursery.start_soon(self._run_task, task)
+            await wait_for_exit(self._pid)
             nursery.cancel_scope.cancel()
         # A controller shutdown cancels the task before this line, so the proxy keeps running.
-        await self._end()
+        await self._kill()
         raise EnvironmentFailure(self._failure or f"the HTTP proxy exited: {self._last_log_line()}; restarting it")
 
     async def adopt(self) -> None:
@@ -262,30 +269,32 @@ class HttpProxy:
             self._pid = pid
             self._mac, self._gateway = (self.directory / MACS).read_text().split()
             if (self._control.directory / CONFIGURATION).read_text() != self._configuration():
-                await self._end()
+                await self._kill()
                 return
             self._ports = _ifindexes(await self._other_ports())
             maps = await self._control.maps()
         except (EnvironmentFailure, OSError, ValueError):  # normally no proxy is running
-            await self._end()
+            await self._kill()
             return
-        self._loaded, self._generation = (None, maps), latest_generation(maps)
+        self._loaded = (None, maps)
+        self._generation = latest_generation(maps)
         self._is_ready = self._has_run = True
         self._is_needed.set()
         self._has_tried.set()
         log.info("adopted the running HTTP proxy")
 
-    async def _end(self) -> None:
+    async def _kill(self) -> None:
         """Kill the proxy if it is running."""
         self._is_ready = False
         if self._pid:
             with suppress(ProcessLookupError, PermissionError):  # a new proxy also ends the old one, by its port
                 os.killpg(self._pid, signal.SIGKILL)
             with trio.CancelScope(shield=True), trio.move_on_after(START_DEADLINE_S):
-                await ended(self._pid)
+                await wait_for_exit(self._pid)
             if self._child is not None:
                 self._child.poll()
-        self._pid, self._child = 0, None
+        self._pid = 0
+        self._child = None
 
     async def _start(self) -> None:
         if self.mode == "off":
@@ -296,7 +305,8 @@ class HttpProxy:
         await require_programs()
         bridge = (await list_links("dev", self.bridge))[0]
         await require_steering(self.bridge)
-        self._mac, self._gateway = f"02:{os.urandom(5).hex(':')}", bridge["address"]
+        self._mac = f"02:{os.urandom(5).hex(':')}"
+        self._gateway = bridge["address"]
         self._write_files()
         (self.directory / MACS).write_text(f"{self._mac} {self._gateway}")
         place = self.bridge, self._mac, int(bridge["mtu"]), self._gateway, self.directory
@@ -306,7 +316,7 @@ class HttpProxy:
         self._child = await start_proxy(*place)
         self._pid = self._child.pid
 
-    async def _attempt(self, task: Callable[[], Awaitable[None]]) -> None:
+    async def _run_task(self, task: Callable[[], Awaitable[None]]) -> None:
         """Run a background task of the HTTP proxy. If the task fails, haproxy is restarted."""
         try:
             await task()
@@ -327,7 +337,8 @@ class HttpProxy:
         """
         self._generation += 1
         self._former.clear()
-        maps, files = maps_of(self._plan, self._generation), self._control.directory
+        maps = maps_of(self._plan, self._generation)
+        files = self._control.directory
         for directory, mode in ((self.directory, 0o700), (files, 0o777), (files / CHROOT, 0o555)):
             directory.mkdir(mode=mode, parents=True, exist_ok=True)
             directory.chmod(mode)
@@ -339,12 +350,14 @@ class HttpProxy:
         for path in (files / CONTROL, self.directory / DENIAL_LOG):
             path.unlink(missing_ok=True)
         os.mkfifo(self.directory / DENIAL_LOG, 0o600)
-        self._loaded, self._set, self._host_ips = (self._plan, maps), frozenset(), {}
+        self._loaded = (self._plan, maps)
+        self._routes = frozenset()
+        self._host_ips = {}
 
     def _configuration(self) -> str:
         return configuration(os.cpu_count() or 1, has_ipv6=Path("/proc/net/if_inet6").exists())
 
-    async def _announce(self) -> None:
+    async def _wait_until_ready(self) -> None:
         """Wait until haproxy responds, then trigger the loading of the nftables redirect rules."""
         with trio.move_on_after(START_DEADLINE_S):
             while True:
@@ -354,7 +367,9 @@ class HttpProxy:
                 except EnvironmentFailure:
                     await trio.sleep(0.02)
             self._control.directory.chmod(0o700)  # haproxy still has a file descriptor for the directory
-            self.problem, self._is_ready, self._has_run = "", True, True
+            self.problem = ""
+            self._is_ready = True
+            self._has_run = True
             self._has_tried.set()
             log.info("the HTTP proxy is running")
             if is_privileged(self._pid):
@@ -396,21 +411,22 @@ class HttpProxy:
             self._former |= dict.fromkeys(name for name, _ in maps.servers)
             while len(self._former) > MAX_FORMER_SERVERS:
                 del self._former[next(iter(self._former))]
-            desired, latest = maps_of(self._plan, self._generation, tuple(self._former)), self._plan
-            for name, rows in steps(maps, desired):
+            desired = maps_of(self._plan, self._generation, tuple(self._former))
+            latest = self._plan
+            for name, rows in update_steps(maps, desired):
                 await self._control.replace(name, rows)
             self._loaded = latest, desired
 
     async def _set_routes(self, desired: frozenset[str]) -> None:
         """Set routes and neighbours in the namespace of the proxy."""
-        if desired == self._set:
+        if desired == self._routes:
             return
-        removed = {entry.partition(" lladdr ")[0] for entry in self._set - desired} - {
+        removed = {entry.partition(" lladdr ")[0] for entry in self._routes - desired} - {
             entry.partition(" lladdr ")[0] for entry in desired
         }
         lines = [
             *(f"{entry.replace(' ', ' delete ', 1)} dev eth0\n" for entry in sorted(removed)),
-            *(f"{entry.replace(' ', ' replace ', 1)} dev eth0\n" for entry in sorted(desired - self._set)),
+            *(f"{entry.replace(' ', ' replace ', 1)} dev eth0\n" for entry in sorted(desired - self._routes)),
         ]
         watchdog = (self.directory / WATCHDOG_PID).read_text().strip()
         response = await run_program(
@@ -421,4 +437,4 @@ class HttpProxy:
         )
         if response.returncode:
             raise EnvironmentFailure(f"cannot set routes of the HTTP proxy: {first_line(response.stderr)}")
-        self._set = desired
+        self._routes = desired

@@ -48,7 +48,8 @@ async def request_proxy(bridge: str, mac: str, mtu: int, gateway: str, directory
     """Ask the sidecar container `http-proxy` to start haproxy; return haproxy's PID."""
     (directory / PID).unlink(missing_ok=True)
     (directory / START).write_text(SCRIPT, encoding="ascii")
-    line, is_requested = f"{bridge} {mac} {mtu} {gateway}\n", False
+    line = f"{bridge} {mac} {mtu} {gateway}\n"
+    is_requested = False
     with trio.move_on_after(START_DEADLINE_S):
         while True:
             is_requested = is_requested or _request(directory / REQUESTS, line)

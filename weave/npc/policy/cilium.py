@@ -26,10 +26,9 @@ from weave.npc.policy.cilium_peers import (
 from weave.npc.policy.cilium_rules import DIRECTIONS, parse_denials, parse_requirements, parse_rules
 from weave.npc.policy.fields import Fields, ManifestError, fields, quoted, require_bounded
 from weave.npc.policy.model import (
-    Action,
-    Cluster,
     ClusterPeer,
     ClusterPolicy,
+    ClusterSnapshot,
     CombinedPolicy,
     NetworkPolicy,
     Operator,
@@ -39,18 +38,21 @@ from weave.npc.policy.model import (
     Requirement,
     Selector,
     Tier,
+    TierAction,
     TierRule,
 )
 from weave.npc.policy.selectors import EVERYTHING, describe, fulfils, make_selector
 
 CILIUM_KIND = "CiliumNetworkPolicy"
 CLUSTERWIDE_KIND = "CiliumClusterwideNetworkPolicy"
-FIRST, LAST = -1, 1001
+FIRST = -1
+LAST = 1001
 """The priorities that sort before and after every ClusterNetworkPolicy."""
 _PREFIX = "cilium:"
-_DENIES, _ISOLATES = ":deny", ":default-deny"
+_DENIES = ":deny"
+_ISOLATES = ":default-deny"
 _TEXTS = ("description", "labels", "log")
-_ISOLATING = (TierRule("", Action.DENY, ALL_PEERS, None, "no rule opens it"),)
+_ISOLATING = (TierRule("", TierAction.DENY, ALL_PEERS, None, "no rule opens it"),)
 
 
 def origin_of(name: str) -> str:
@@ -61,7 +63,7 @@ def origin_of(name: str) -> str:
     return name.partition(":")[0] if name.startswith((f"{CILIUM_KIND}/", f"{CLUSTERWIDE_KIND}/")) else name
 
 
-def without_objects(cluster: Cluster, origins: Collection[str]) -> Cluster:
+def without_objects(cluster: ClusterSnapshot, origins: Collection[str]) -> ClusterSnapshot:
     """Return the cluster without the policies that were translated from the objects named in `origins`."""
     return replace(
         cluster,
@@ -73,20 +75,20 @@ def without_objects(cluster: Cluster, origins: Collection[str]) -> Cluster:
 
 
 @dataclass(slots=True)
-class _Policy:
+class _PolicyParser:
     """The parser state for one policy."""
 
     namespace: str | None
     """None for a cluster-wide policy."""
     name: str
-    where: str
+    field_path: str
     """The field being parsed: `spec`, or an entry of `specs`."""
     namespaces: Selector = EVERYTHING
     pods: Selector = EVERYTHING
     problems: list[str] = field(default_factory=list)
 
     @property
-    def home(self) -> Selector:
+    def default_namespaces(self) -> Selector:
         """Return the namespace selector for a rule that has none: the policy's namespace, or all if cluster-wide."""
         if self.namespace is None:
             return EVERYTHING
@@ -99,54 +101,58 @@ class _Policy:
             if self.namespace is None
             else (f"{CILIUM_KIND}/{self.namespace}/{self.name}")
         )
-        ingress, egress = (tuple(self._at_home(rule) for rule in rules.get(direction, ())) for direction in DIRECTIONS)
+        ingress, egress = (
+            tuple(self._with_default_namespaces(rule) for rule in rules.get(direction, ())) for direction in DIRECTIONS
+        )
         return ClusterPolicy(f"{title}{suffix}", tier, priority, self.namespaces, self.pods, ingress, egress)
 
-    def _at_home(self, rule: TierRule) -> TierRule:
+    def _with_default_namespaces(self, rule: TierRule) -> TierRule:
         return replace(
             rule,
             peers=tuple(
-                PodPeer(self.home, peer.pods) if isinstance(peer, PodPeer) and peer.namespaces is None else peer
+                PodPeer(self.default_namespaces, peer.pods)
+                if isinstance(peer, PodPeer) and peer.namespaces is None
+                else peer
                 for peer in map(self._in_clusters, rule.peers)
             ),
         )
 
     def _in_clusters(self, peer: Peer) -> Peer:
         if isinstance(peer, ClusterPeer) and peer.pods.namespaces is None:
-            return replace(peer, pods=PodPeer(self.home, peer.pods.pods))
+            return replace(peer, pods=PodPeer(self.default_namespaces, peer.pods.pods))
         return peer
 
     def with_namespaces(self, rules: Sequence[PolicyRule]) -> tuple[PolicyRule, ...]:
         """Return the rules, limiting each `ClusterPeer` without a namespace selector to the policy's namespace."""
         return tuple(replace(rule, peers=rule.peers and tuple(map(self._in_clusters, rule.peers))) for rule in rules)
 
-    def accepting(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
+    def accept_rules(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
         """Convert Cilium allow rules to Accept rules of a tier. Omit and report rules with HTTP or SNI filters."""
         if any(rule.requests is not None for rule in rules):
             self.problems.append(
-                f"{self.where}.{direction} has rules.http or serverNames {reason}; these entries open nothing."
+                f"{self.field_path}.{direction} has rules.http or serverNames {reason}; these entries open nothing."
             )
         return [
-            TierRule("", Action.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.place)
+            TierRule("", TierAction.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.rule_path)
             for rule in rules
             if rule.requests is None
         ]
 
 
 def parse_cilium_policy(
-    namespace: str | None, name: str, spec: object, where: str = "spec"
+    namespace: str | None, name: str, spec: object, field_path: str = "spec"
 ) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
     """Parse the spec of a Cilium policy; `namespace` is None for a cluster-wide policy.
 
     This function never raises; errors are listed in the result's `problems`.
     """
-    policy = _Policy(namespace, name, where)
+    policy = _PolicyParser(namespace, name, field_path)
     all_pods = "pods" if namespace is None else "pods in its namespace"
     nothing: Mapping[str, tuple[PolicyRule, ...]] = dict.fromkeys(DIRECTIONS, ())
     both = dict.fromkeys(DIRECTIONS, True)
     try:
-        require_bounded(spec, where)
-        read = fields(spec, where)
+        require_bounded(spec, field_path)
+        read = fields(spec, field_path)
     except ManifestError as exc:
         policy.problems.append(f"{exc}; the policy isolates all {all_pods}.")
         return _combined(policy, nothing, {}, both)
@@ -154,7 +160,7 @@ def parse_cilium_policy(
     try:
         if namespace is None and "nodeSelector" in read and "endpointSelector" not in read:
             policy.problems.append(
-                f"{where}.nodeSelector selects host traffic, which this version does not "
+                f"{field_path}.nodeSelector selects host traffic, which this version does not "
                 "restrict; the policy has no effect."
             )
             return _combined(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
@@ -164,19 +170,21 @@ def parse_cilium_policy(
         return _combined(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
     except ManifestError as exc:
         policy.pods, namespaces = widest_subject(read.get("endpointSelector"))
-        policy.namespaces = namespaces if namespace is None else policy.home
+        policy.namespaces = namespaces if namespace is None else policy.default_namespaces
         which = f"the {all_pods} with {describe(policy.pods)}" if policy.pods.requirements else f"all {all_pods}"
         scope = f" in namespaces {describe(namespaces)}" if namespace is None and namespaces.requirements else ""
         policy.problems.append(f"{exc}; the policy isolates {which}{scope} and opens nothing.")
         is_clear = False
     opened = {
-        direction: parse_rules(read, direction, f"{where}.{direction}", policy.problems) or ()
+        direction: parse_rules(read, direction, f"{field_path}.{direction}", policy.problems) or ()
         for direction in DIRECTIONS
     }
     denied = {
         direction: (
-            *parse_denials(read, direction, f"{where}.{direction}Deny", policy.problems),
-            *parse_requirements(read, direction, f"{where}.{direction}", policy.home, policy.problems),
+            *parse_denials(read, direction, f"{field_path}.{direction}Deny", policy.problems),
+            *parse_requirements(
+                read, direction, f"{field_path}.{direction}", policy.default_namespaces, policy.problems
+            ),
         )
         for direction in DIRECTIONS
     }
@@ -193,44 +201,45 @@ def parse_cilium_policy(
     )
     if unknown:
         policy.problems.append(
-            f"{where} has the field {quoted(unknown[0])}, which this version does not support; the "
+            f"{field_path} has the field {quoted(unknown[0])}, which this version does not support; the "
             "policy opens nothing and isolates the pods that it selects."
         )
     if unknown or not is_clear:
         return _combined(policy, nothing, denied, both)
     assert isinstance(spec, Mapping)
     policy.problems += (
-        f"{where}.{direction} is empty and closes nothing; to close, write {direction}: [{{}}]."
+        f"{field_path}.{direction} is empty and closes nothing; to close, write {direction}: [{{}}]."
         for direction in DIRECTIONS
         if direction in spec and not isolated[direction] and not spec[direction] and "enableDefaultDeny" not in read
     )
     return _combined(policy, opened, denied, isolated)
 
 
-def _select(policy: _Policy, read: Fields) -> None:
+def _select(policy: _PolicyParser, section: Fields) -> None:
     """Parse the `endpointSelector` of a Cilium policy into `policy`; raise `ManifestError` if it is invalid."""
-    policy.namespaces = policy.home
-    where = f"{policy.where}.endpointSelector"
-    if "endpointSelector" not in read:
-        raise ManifestError(f"{where} is missing")
-    pods, namespaces = parse_endpoints(read["endpointSelector"], where, is_subject=True)
+    policy.namespaces = policy.default_namespaces
+    field_path = f"{policy.field_path}.endpointSelector"
+    if "endpointSelector" not in section:
+        raise ManifestError(f"{field_path} is missing")
+    pods, namespaces = parse_endpoints(section["endpointSelector"], field_path, is_subject=True)
     if policy.namespace is not None and not all(
-        one.key == NAMESPACE_NAME and fulfils(one, {NAMESPACE_NAME: policy.namespace})
-        for one in (namespaces or EVERYTHING).requirements
+        requirement.key == NAMESPACE_NAME and fulfils(requirement, {NAMESPACE_NAME: policy.namespace})
+        for requirement in (namespaces or EVERYTHING).requirements
     ):
-        raise ManifestError(f"{where} can match pods outside the policy's namespace, which is not allowed")
-    policy.pods, policy.namespaces = pods, policy.home if policy.namespace is not None else namespaces or EVERYTHING
+        raise ManifestError(f"{field_path} can match pods outside the policy's namespace, which is not allowed")
+    policy.pods = pods
+    policy.namespaces = policy.default_namespaces if policy.namespace is not None else namespaces or EVERYTHING
 
 
-def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
+def _isolated(policy: _PolicyParser, section: Fields) -> Mapping[str, bool]:
     """Return the directions in which the policy denies by default."""
-    defaults = {direction: bool(read.get(direction) or read.get(f"{direction}Deny")) for direction in DIRECTIONS}
-    where = f"{policy.where}.enableDefaultDeny"
+    defaults = {direction: bool(section.get(direction) or section.get(f"{direction}Deny")) for direction in DIRECTIONS}
+    field_path = f"{policy.field_path}.enableDefaultDeny"
     try:
-        given = fields(read.get("enableDefaultDeny"), where, DIRECTIONS)
+        given = fields(section.get("enableDefaultDeny"), field_path, DIRECTIONS)
         for direction, value in given.items():
             if not isinstance(value, bool):
-                raise ManifestError(f"{where}.{direction} should be true or false, not {quoted(value)}")  # noqa: TRY301 - handled below
+                raise ManifestError(f"{field_path}.{direction} should be true or false, not {quoted(value)}")  # noqa: TRY301 - handled below
     except ManifestError as exc:
         policy.problems.append(f"{exc}; the policy isolates the pods that it selects.")
         return dict.fromkeys(DIRECTIONS, True)
@@ -238,7 +247,7 @@ def _isolated(policy: _Policy, read: Fields) -> Mapping[str, bool]:
 
 
 def _combined(
-    policy: _Policy,
+    policy: _PolicyParser,
     opened: Mapping[str, Sequence[PolicyRule]],
     denied: Mapping[str, Sequence[TierRule]],
     isolated: Mapping[str, bool],
@@ -250,7 +259,7 @@ def _combined(
     parts: list[NetworkPolicy | ClusterPolicy] = []
     if policy.namespace is None:
         reason = f"in a {CLUSTERWIDE_KIND}; write them as {CILIUM_KIND}"
-        accepted = {direction: policy.accepting(direction, rules, reason) for direction, rules in opened.items()}
+        accepted = {direction: policy.accept_rules(direction, rules, reason) for direction, rules in opened.items()}
         parts.append(policy.in_tier(Tier.ADMIN, LAST, "", accepted))
         if any(isolated.values()):
             parts.append(
@@ -267,7 +276,7 @@ def _combined(
         )
         parts.append(NetworkPolicy(policy.namespace, f"{_PREFIX}{policy.name}", policy.pods, ingress, egress))
         accepted = {
-            direction: policy.accepting(direction, rules, "beside enableDefaultDeny: false")
+            direction: policy.accept_rules(direction, rules, "beside enableDefaultDeny: false")
             for direction, rules in opened.items()
             if not isolated[direction]
         }

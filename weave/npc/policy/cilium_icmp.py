@@ -50,25 +50,26 @@ _REQUESTS = {"IPv4": (8, 13, 15, 17), "IPv6": (128, 139)}
 MAX_TYPE = 255
 
 
-def parse_icmps(value: object, where: str) -> tuple[list[IcmpType], list[int]]:
+def parse_icmps(value: object, field_path: str) -> tuple[list[IcmpType], list[int]]:
     """Parse one `icmps` entry into two lists: the ICMP types that are requests (such as echo), and the other types."""
-    listed = items(fields(value, where, ("fields",)).get("fields"), f"{where}.fields")
+    listed = items(fields(value, field_path, ("fields",)).get("fields"), f"{field_path}.fields")
     if not listed:
-        raise ManifestError(f"{where}.fields should have at least one entry")
-    types = [_type(entry, f"{where}.fields[{index}]") for index, entry in enumerate(listed)]
+        raise ManifestError(f"{field_path}.fields should have at least one entry")
+    types = [_type(entry, f"{field_path}.fields[{index}]") for index, entry in enumerate(listed)]
     return (
         [IcmpType(kind) for family, kind in types if kind in _REQUESTS[family]],
         [kind for family, kind in types if kind not in _REQUESTS[family]],
     )
 
 
-def _type(value: object, where: str) -> tuple[str, int]:
-    read = fields(value, where, ("type", "family"))
-    family, kind = read.get("family", "IPv4"), read.get("type")
+def _type(value: object, field_path: str) -> tuple[str, int]:
+    read = fields(value, field_path, ("type", "family"))
+    family = read.get("family", "IPv4")
+    kind = read.get("type")
     if not isinstance(family, str) or family not in _NAMES:
-        raise ManifestError(f"{where}.family should be IPv4 or IPv6, not {quoted(family)}")
+        raise ManifestError(f"{field_path}.family should be IPv4 or IPv6, not {quoted(family)}")
     if isinstance(kind, str):
         if kind not in _NAMES[family] and not (kind.isdecimal() and len(kind) <= len(str(MAX_TYPE))):
-            raise ManifestError(f"{where}.type should be a number or a name like EchoRequest, not {quoted(kind)}")
+            raise ManifestError(f"{field_path}.type should be a number or a name like EchoRequest, not {quoted(kind)}")
         kind = _NAMES[family][kind] if kind in _NAMES[family] else int(kind)
-    return family, number(kind, f"{where}.type", 0, MAX_TYPE)
+    return family, number(kind, f"{field_path}.type", 0, MAX_TYPE)

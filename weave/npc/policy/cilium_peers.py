@@ -1,7 +1,7 @@
 """Parse the peers of a CiliumNetworkPolicy rule: endpoints, entities, CIDRs, domain names, nodes and services. No I/O.
 
 In Cilium, peers by address or domain name (`toCIDR`, `toFQDNs`, the entity `world`) never match pods or nodes, so they
-become an `OutsidePeer`. An invalid peer becomes `Invalid`, and does not affect the other peers of its rule.
+become an `OutsidePeer`. An invalid peer becomes `InvalidPart`, and does not affect the other peers of its rule.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from weave.addresses import ip_network
 from weave.npc.policy.domains import parse_domain, parse_name_pattern
-from weave.npc.policy.fields import Fields, ManifestError, fields, items, only_one, plain_name, quoted, text
+from weave.npc.policy.fields import Fields, ManifestError, exactly_one_field, fields, items, plain_name, quoted, text
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
@@ -18,7 +18,7 @@ from weave.npc.policy.model import (
     ClusterPeer,
     DomainPeer,
     HostPeer,
-    Invalid,
+    InvalidPart,
     NodePeer,
     Operator,
     OutsidePeer,
@@ -44,7 +44,8 @@ PEER_FIELDS = {
 _ALWAYS = [{"key": f"{source}{CLUSTER_LABEL}", "operator": "Exists"} for source in ("", *_SOURCES)]
 """The selector expressions that match every pod, because they only test that Cilium's cluster label exists."""
 _ALL_ADDRESSES = (BlockPeer(ip_network("0.0.0.0/0")), BlockPeer(ip_network("::/0")))
-_ALL_PODS, _ALL_NODES = PodPeer(EVERYTHING, EVERYTHING), NodePeer(EVERYTHING)
+_ALL_PODS = PodPeer(EVERYTHING, EVERYTHING)
+_ALL_NODES = NodePeer(EVERYTHING)
 ALL_PEERS: tuple[Peer, ...] = (_ALL_PODS, *_ALL_ADDRESSES)
 """All peers. Pods are included by selector, because pods from files may have no address yet."""
 ALL_EXTERNAL = tuple(map(OutsidePeer, _ALL_ADDRESSES))
@@ -67,40 +68,41 @@ class CiliumEndpointError(ManifestError):
     """Raised for a selector that matches only Cilium-internal endpoints, such as health check endpoints."""
 
 
-def parse_peers(read: Fields, where: str, direction: str, problems: list[str]) -> tuple[Peer, ...] | None:
+def parse_peers(section: Fields, field_path: str, direction: str, problems: list[str]) -> tuple[Peer, ...] | None:
     """Return the peers of a Cilium rule; None means that the rule matches all peers.
 
-    An invalid peer is returned as `Invalid`. A valid peer that can never match is omitted, and reported in `problems`.
+    An invalid peer is returned as `InvalidPart`. A valid peer that can never match is omitted, and reported in
+    `problems`.
     """
-    given = [name for name in PEER_FIELDS[direction] if name in read]
+    given = [name for name in PEER_FIELDS[direction] if name in section]
     if not given:
         return None
     if len(given) > 1:
-        raise ManifestError(f"{where} has both {given[0]} and {given[1]}; write a separate rule for each")
-    where, kind = f"{where}.{given[0]}", given[0].removeprefix("from").removeprefix("to")
-    listed = items(read[given[0]], where)
+        raise ManifestError(f"{field_path} has both {given[0]} and {given[1]}; write a separate rule for each")
+    field_path = f"{field_path}.{given[0]}"
+    kind = given[0].removeprefix("from").removeprefix("to")
+    listed = items(section[given[0]], field_path)
     if not listed:
-        problems.append(f"{where} is empty, so the rule matches nothing.")
+        problems.append(f"{field_path} is empty, so the rule matches nothing.")
     if kind == "Entities" and "all" in listed:
         return None
     peers: list[Peer] = []
     for index, entry in enumerate(listed):
         if kind == "Entities" and entry in _CILIUM_ONLY:
             problems.append(
-                f"{where} has {quoted(entry)}, an entity that exists only in Cilium; this entry matches nothing."
+                f"{field_path} has {quoted(entry)}, an entity that exists only in Cilium; this entry matches nothing."
             )
             continue
         try:
-            place = f"{where}[{index}]"
-            peers += (
-                _entity(entry, where)
-                if kind == "Entities"
-                else _endpoints(entry, place)
-                if kind == "Endpoints"
-                else [_READERS[kind](entry, place)]
-            )
+            entry_path = f"{field_path}[{index}]"
+            if kind == "Entities":
+                peers += _entity(entry, field_path)
+            elif kind == "Endpoints":
+                peers += _endpoints(entry, entry_path)
+            else:
+                peers.append(_READERS[kind](entry, entry_path))
         except ManifestError as exc:
-            peers.append(Invalid(str(exc)))
+            peers.append(InvalidPart(str(exc)))
     merged = _with_one_domain_peer(list(dict.fromkeys(peers)))
     return merged if direction == "egress" else _as_sources(merged)
 
@@ -111,15 +113,15 @@ def _as_sources(peers: Sequence[Peer]) -> tuple[Peer, ...]:
     Hosts SNAT external clients to a host address, so CIDR peers and the entity `world` also match host addresses. The
     entity `host` is omitted, because a node always reaches its own pods.
     """
-    return tuple(
-        replace(peer, matches_mesh_addresses=True)
-        if isinstance(peer, OutsidePeer)
-        else _ALL_NODES
-        if isinstance(peer, HostPeer)
-        else peer
-        for peer in peers
-        if peer != HostPeer(is_local=True)
-    )
+    return tuple(_as_source(peer) for peer in peers if peer != HostPeer(is_local=True))
+
+
+def _as_source(peer: Peer) -> Peer:
+    if isinstance(peer, OutsidePeer):
+        return replace(peer, matches_mesh_addresses=True)
+    if isinstance(peer, HostPeer):
+        return _ALL_NODES
+    return peer
 
 
 def _with_one_domain_peer(peers: Sequence[Peer]) -> tuple[Peer, ...]:
@@ -129,55 +131,61 @@ def _with_one_domain_peer(peers: Sequence[Peer]) -> tuple[Peer, ...]:
     return (*([OutsidePeer(DomainPeer(tuple(sorted(names))))] if names else []), *others)
 
 
-def _entity(value: object, where: str) -> tuple[Peer, ...]:
-    name = text(value, where)
+def _entity(value: object, field_path: str) -> tuple[Peer, ...]:
+    name = text(value, field_path)
     if name not in _ENTITIES:
         raise ManifestError(
-            f"{where} has the unsupported entity {quoted(name)}; use one of: all, {', '.join(_ENTITIES)}"
+            f"{field_path} has the unsupported entity {quoted(name)}; use one of: all, {', '.join(_ENTITIES)}"
         )
     return _ENTITIES[name]
 
 
-def _domain(value: object, where: str) -> DomainPeer:
-    kind, name = only_one(value, where, ("matchName", "matchPattern"))
-    return DomainPeer(((parse_domain if kind == "matchName" else parse_name_pattern)(name, f"{where}.{kind}"),))
+def _domain(value: object, field_path: str) -> DomainPeer:
+    kind, name = exactly_one_field(value, field_path, ("matchName", "matchPattern"))
+    return DomainPeer(((parse_domain if kind == "matchName" else parse_name_pattern)(name, f"{field_path}.{kind}"),))
 
 
-def _nodes(value: object, where: str) -> NodePeer:
+def _nodes(value: object, field_path: str) -> NodePeer:
     if value is None:
-        raise ManifestError(f"{where} is null")
-    return NodePeer(parse_selector(value, where))
+        raise ManifestError(f"{field_path} is null")
+    return NodePeer(parse_selector(value, field_path))
 
 
-def _service(value: object, where: str) -> ServicePeer:
+def _service(value: object, field_path: str) -> ServicePeer:
     """Parse a service reference. As in Cilium, a reference without a namespace matches in all namespaces."""
-    kind, inner = only_one(value, where, ("k8sService", "k8sServiceSelector"))
-    where, key = f"{where}.{kind}", "serviceName" if kind == "k8sService" else "selector"
-    read = fields(inner, where, (key, "namespace"))
+    kind, inner = exactly_one_field(value, field_path, ("k8sService", "k8sServiceSelector"))
+    field_path = f"{field_path}.{kind}"
+    key = "serviceName" if kind == "k8sService" else "selector"
+    read = fields(inner, field_path, (key, "namespace"))
     if key not in read:
-        raise ManifestError(f"{where}.{key} is missing")
-    namespace = text(read.get("namespace", ""), f"{where}.namespace") or None
+        raise ManifestError(f"{field_path}.{key} is missing")
+    namespace = text(read.get("namespace", ""), f"{field_path}.namespace") or None
     if key == "selector":
-        return ServicePeer(namespace, None, parse_selector(read[key], f"{where}.{key}"))
-    return ServicePeer(namespace, plain_name(read[key], f"{where}.{key}"))
+        return ServicePeer(namespace, None, parse_selector(read[key], f"{field_path}.{key}"))
+    return ServicePeer(namespace, plain_name(read[key], f"{field_path}.{key}"))
 
 
-def _endpoints(value: object, where: str) -> tuple[Peer, ...]:
+def _endpoints(value: object, field_path: str) -> tuple[Peer, ...]:
     """Parse an endpoint selector of a rule. A selector without `CLUSTER_LABEL` selects only the local cluster."""
     if value is None:
-        raise ManifestError(f"{where} is null")
-    pods, namespaces = parse_endpoints(value, where, allows_clusters=True)
-    clusters = [one for one in pods.requirements if one.key == CLUSTER_LABEL]
-    local = PodPeer(namespaces, make_selector([one for one in pods.requirements if one.key != CLUSTER_LABEL]))
+        raise ManifestError(f"{field_path} is null")
+    pods, namespaces = parse_endpoints(value, field_path, allows_clusters=True)
+    clusters = [requirement for requirement in pods.requirements if requirement.key == CLUSTER_LABEL]
+    local = PodPeer(
+        namespaces,
+        make_selector([requirement for requirement in pods.requirements if requirement.key != CLUSTER_LABEL]),
+    )
     if not clusters:
         return (local,)
-    if all(one.operator is Operator.EXISTS for one in clusters):  # this also holds without --cluster-name
+    if all(
+        requirement.operator is Operator.EXISTS for requirement in clusters
+    ):  # this also holds without --cluster-name
         return local, ClusterPeer(EVERYTHING, local)
     return (ClusterPeer(make_selector(clusters), local),)
 
 
 def parse_endpoints(
-    value: object, where: str, *, is_subject: bool = False, allows_clusters: bool = False
+    value: object, field_path: str, *, is_subject: bool = False, allows_clusters: bool = False
 ) -> tuple[Selector, Selector | None]:
     """Parse a Cilium endpoint selector into a pod selector and a namespace selector.
 
@@ -186,34 +194,37 @@ def parse_endpoints(
     With `is_subject`, conditions that exclude Cilium's internal endpoints, such as its health endpoints, are dropped,
     because these endpoints are not pods. With `allows_clusters`, the pod selector keeps conditions on `CLUSTER_LABEL`.
     """
-    read = fields(value, where, ("matchLabels", "matchExpressions"))
+    read = fields(value, field_path, ("matchLabels", "matchExpressions"))
     pods: dict[str, object] = {}
     namespaces: dict[str, object] = {}
     labels = read.get("matchLabels")
     if labels is not None and not isinstance(labels, Mapping):
-        raise ManifestError(f"{where}.matchLabels should be an object")
+        raise ManifestError(f"{field_path}.matchLabels should be an object")
     for key, label in (labels or {}).items():
-        place, name = _placed(key, where, pods, namespaces, allows_clusters=allows_clusters)
-        known = place.setdefault("matchLabels", {})
+        entry_path, name = _selector_for_key(key, field_path, pods, namespaces, allows_clusters=allows_clusters)
+        known = entry_path.setdefault("matchLabels", {})
         assert isinstance(known, dict)
         if name in known:
-            raise ManifestError(f"{where} has the label {quoted(name)} twice")
+            raise ManifestError(f"{field_path} has the label {quoted(name)} twice")
         known[name] = label
-    for index, entry in enumerate(items(read.get("matchExpressions"), f"{where}.matchExpressions")):
-        expression = fields(entry, f"{where}.matchExpressions[{index}]")
+    for index, entry in enumerate(items(read.get("matchExpressions"), f"{field_path}.matchExpressions")):
+        expression = fields(entry, f"{field_path}.matchExpressions[{index}]")
         if (expression in _ALWAYS and not allows_clusters) or (is_subject and _excludes_others(expression)):
             continue
-        place, name = _placed(expression.get("key"), where, pods, namespaces, allows_clusters=allows_clusters)
-        expressions = place.setdefault("matchExpressions", [])
+        entry_path, name = _selector_for_key(
+            expression.get("key"), field_path, pods, namespaces, allows_clusters=allows_clusters
+        )
+        expressions = entry_path.setdefault("matchExpressions", [])
         assert isinstance(expressions, list)
         expressions.append({**expression, "key": name})
-    return parse_selector(pods, where), parse_selector(namespaces, where) if namespaces else None
+    return parse_selector(pods, field_path), parse_selector(namespaces, field_path) if namespaces else None
 
 
 def widest_subject(value: object) -> tuple[Selector, Selector]:
     """Return a Cilium selector as pod and namespace selectors, dropping its invalid conditions."""
     read = value if isinstance(value, Mapping) else {}
-    labels, expressions = read.get("matchLabels"), read.get("matchExpressions")
+    labels = read.get("matchLabels")
+    expressions = read.get("matchExpressions")
     conditions: list[object] = [
         *({"matchLabels": {key: label}} for key, label in (labels.items() if isinstance(labels, Mapping) else ())),
         *({"matchExpressions": [entry]} for entry in (expressions if isinstance(expressions, list) else ())),
@@ -238,13 +249,13 @@ def _excludes_others(expression: Fields) -> bool:
     )
 
 
-def _placed(
-    key: object, where: str, pods: dict[str, object], namespaces: dict[str, object], *, allows_clusters: bool
+def _selector_for_key(
+    key: object, field_path: str, pods: dict[str, object], namespaces: dict[str, object], *, allows_clusters: bool
 ) -> tuple[dict[str, object], str]:
     """Return the selector (`pods` or `namespaces`) that a label key belongs in, and the key without prefixes."""
-    name = text(key, f"a key of {where}")
+    name = text(key, f"a key of {field_path}")
     if name.startswith(_RESERVED):
-        raise CiliumEndpointError(f"{where} has the label {quoted(name)}, which is reserved and matches no pod")
+        raise CiliumEndpointError(f"{field_path} has the label {quoted(name)}, which is reserved and matches no pod")
     for source in _SOURCES:
         name = name.removeprefix(source)
     if name == _OWN_NAMESPACE:
@@ -253,7 +264,7 @@ def _placed(
         return namespaces, name.removeprefix(_NAMESPACE_LABEL)
     is_supported = name == SERVICE_ACCOUNT_LABEL or (allows_clusters and name == CLUSTER_LABEL)
     if name.startswith("io.cilium.") and not is_supported:
-        raise ManifestError(f"{where} has the label {quoted(name)}, which only Cilium sets")
+        raise ManifestError(f"{field_path} has the label {quoted(name)}, which only Cilium sets")
     return pods, name
 
 
@@ -261,6 +272,6 @@ _READERS: Mapping[str, Callable[[object, str], Peer]] = {
     "Nodes": _nodes,
     "Services": _service,
     "FQDNs": _domain,
-    "CIDR": lambda value, where: OutsidePeer(BlockPeer(parse_block(value, where))),
-    "CIDRSet": lambda value, where: OutsidePeer(parse_block_peer(value, where)),
+    "CIDR": lambda value, field_path: OutsidePeer(BlockPeer(parse_block(value, field_path))),
+    "CIDRSet": lambda value, field_path: OutsidePeer(parse_block_peer(value, field_path)),
 }

@@ -24,22 +24,24 @@ MAX_HEADERS_CHARACTERS = 2000
 
 
 def parse_ports(
-    value: object, where: str, *, is_egress: bool
+    value: object, field_path: str, *, is_egress: bool
 ) -> tuple[tuple[Port, ...], tuple[ContentPattern, ...] | None]:
     """Parse one entry of `toPorts` into its ports and its L7 rules."""
-    read = fields(value, where, ("ports", "rules", "serverNames"))
-    ports = parse_plain_ports(read, where)
-    rules = fields(read.get("rules"), f"{where}.rules", ("http", "dns"))
-    if any(entry != {"matchPattern": "*"} for entry in items(rules.get("dns"), f"{where}.rules.dns")):
-        raise ManifestError(f'{where}.rules.dns should be matchPattern "*", because weave does not filter DNS queries')
-    patterns = items(rules.get("http"), f"{where}.rules.http")
-    names = items(read.get("serverNames"), f"{where}.serverNames")
+    read = fields(value, field_path, ("ports", "rules", "serverNames"))
+    ports = parse_plain_ports(read, field_path)
+    rules = fields(read.get("rules"), f"{field_path}.rules", ("http", "dns"))
+    if any(entry != {"matchPattern": "*"} for entry in items(rules.get("dns"), f"{field_path}.rules.dns")):
+        raise ManifestError(
+            f'{field_path}.rules.dns should be matchPattern "*", because weave does not filter DNS queries'
+        )
+    patterns = items(rules.get("http"), f"{field_path}.rules.http")
+    names = items(read.get("serverNames"), f"{field_path}.serverNames")
     if not patterns and not names:
         return ports, None
-    l7_field = f"{where}.{'rules.http' if patterns else 'serverNames'}"
+    l7_field = f"{field_path}.{'rules.http' if patterns else 'serverNames'}"
     if patterns and names:
         raise ManifestError(
-            f"{where} has rules.http and serverNames; the proxy cannot inspect HTTP inside TLS, so use "
+            f"{field_path} has rules.http and serverNames; the proxy cannot inspect HTTP inside TLS, so use "
             "a separate toPorts entry for each"
         )
     ports = tuple(port for port in ports if port.protocol is Protocol.TCP)
@@ -53,53 +55,59 @@ def parse_ports(
     return ports, tuple(_request(entry, f"{l7_field}[{index}]") for index, entry in enumerate(patterns))
 
 
-def parse_plain_ports(read: Fields, where: str) -> tuple[PortRange | NamedPort | AnyPort, ...]:
+def parse_plain_ports(section: Fields, field_path: str) -> tuple[PortRange | NamedPort | AnyPort, ...]:
     """Parse the `ports` list of a Cilium rule; raise `ManifestError` if it is empty."""
-    listed = items(read.get("ports"), f"{where}.ports")
+    listed = items(section.get("ports"), f"{field_path}.ports")
     if not listed:
-        raise ManifestError(f"{where}.ports should have at least one entry")
-    return tuple(port for index, entry in enumerate(listed) for port in _port(entry, f"{where}.ports[{index}]"))
+        raise ManifestError(f"{field_path}.ports should have at least one entry")
+    return tuple(port for index, entry in enumerate(listed) for port in _port(entry, f"{field_path}.ports[{index}]"))
 
 
-def _port(value: object, where: str) -> Sequence[PortRange | NamedPort | AnyPort]:
-    read = fields(value, where, ("port", "endPort", "protocol"))
+def _port(value: object, field_path: str) -> Sequence[PortRange | NamedPort | AnyPort]:
+    read = fields(value, field_path, ("port", "endPort", "protocol"))
     written = read.get("protocol", "ANY")
-    protocols = tuple(Protocol) if written == "ANY" else (parse_protocol(written, f"{where}.protocol"),)
+    protocols = tuple(Protocol) if written == "ANY" else (parse_protocol(written, f"{field_path}.protocol"),)
     given = read.get("port")  # the API server accepts only strings, but files may have numbers
-    port = str(number(given, f"{where}.port", 0, MAX_PORT)) if type(given) is int else text(given, f"{where}.port")
+    port = (
+        str(number(given, f"{field_path}.port", 0, MAX_PORT))
+        if type(given) is int
+        else text(given, f"{field_path}.port")
+    )
     if not port.isdecimal():
-        name = parse_port_name(port, f"{where}.port")
+        name = parse_port_name(port, f"{field_path}.port")
         if "endPort" in read:
-            raise ManifestError(f"{where} has endPort, which requires port to be a number")
+            raise ManifestError(f"{field_path} has endPort, which requires port to be a number")
         return [NamedPort(protocol, name) for protocol in protocols]
     if port == "0":
         if read.get("endPort"):
-            raise ManifestError(f"{where} has endPort with port 0, which means every port; start at port 1")
+            raise ManifestError(f"{field_path} has endPort with port 0, which means every port; start at port 1")
         return [AnyPort(protocol) for protocol in protocols]
     if port.startswith("0") or not port.isascii():
-        raise ManifestError(f"{where}.port should be a number like 80, not {quoted(port)}")
-    first = number(int(port[:6]), f"{where}.port", 1, MAX_PORT)
-    last = number(read.get("endPort") or first, f"{where}.endPort", first, MAX_PORT)
+        raise ManifestError(f"{field_path}.port should be a number like 80, not {quoted(port)}")
+    first = number(int(port[:6]), f"{field_path}.port", 1, MAX_PORT)
+    last = number(read.get("endPort") or first, f"{field_path}.endPort", first, MAX_PORT)
     return [PortRange(protocol, first, last) for protocol in protocols]
 
 
-def _request(value: object, where: str) -> RequestPattern:
+def _request(value: object, field_path: str) -> RequestPattern:
     if value is None:
-        raise ManifestError(f"{where} is null")
-    read = fields(value, where, ("method", "path", "host", "headers", "headerMatches"))
-    patterns = {name: parse_pattern(read.get(name, ""), f"{where}.{name}") for name in ("method", "path", "host")}
-    matches = f"{where}.headerMatches"
+        raise ManifestError(f"{field_path} is null")
+    read = fields(value, field_path, ("method", "path", "host", "headers", "headerMatches"))
+    patterns = {name: parse_pattern(read.get(name, ""), f"{field_path}.{name}") for name in ("method", "path", "host")}
+    matches = f"{field_path}.headerMatches"
     headers = {
-        *(_header(entry, f"{where}.headers") for entry in items(read.get("headers"), f"{where}.headers")),
+        *(_header(entry, f"{field_path}.headers") for entry in items(read.get("headers"), f"{field_path}.headers")),
         *(
             _header_match(entry, f"{matches}[{index}]")
             for index, entry in enumerate(items(read.get("headerMatches"), matches))
         ),
     }
     if len(dict(headers)) < len(headers):
-        raise ManifestError(f"{where} has conflicting values for the same header")
+        raise ManifestError(f"{field_path} has conflicting values for the same header")
     if sum(len(name) + len(content or "") for name, content in headers) > MAX_HEADERS_CHARACTERS:
-        raise ManifestError(f"the header names and values in {where} exceed {MAX_HEADERS_CHARACTERS} characters in all")
+        raise ManifestError(
+            f"the header names and values in {field_path} exceed {MAX_HEADERS_CHARACTERS} characters in all"
+        )
     return RequestPattern(
         patterns["method"],
         patterns["path"],
@@ -108,18 +116,18 @@ def _request(value: object, where: str) -> RequestPattern:
     )
 
 
-def _header(value: object, where: str) -> tuple[str, str | None]:
-    name, colon, content = text(value, where).partition(":")
+def _header(value: object, field_path: str) -> tuple[str, str | None]:
+    name, colon, content = text(value, field_path).partition(":")
     if not name.isascii() or not name.replace("-", "").replace("_", "").isalnum() or not content.isascii():
-        raise ManifestError(f"{where} should have entries like X-Team: blue, not {quoted(value)}")
+        raise ManifestError(f"{field_path} should have entries like X-Team: blue, not {quoted(value)}")
     return name.lower(), content.strip() if colon else None
 
 
-def _header_match(value: object, where: str) -> tuple[str, str | None]:
+def _header_match(value: object, field_path: str) -> tuple[str, str | None]:
     """Parse a header match. Cilium's `mismatch` actions are not supported."""
-    read = fields(value, where, ("name", "value"))
-    content = text(read["value"], f"{where}.value") if "value" in read else ""
-    return _header(text(read.get("name"), f"{where}.name") + (f": {content}" if content else ""), where)
+    read = fields(value, field_path, ("name", "value"))
+    content = text(read["value"], f"{field_path}.value") if "value" in read else ""
+    return _header(text(read.get("name"), f"{field_path}.name") + (f": {content}" if content else ""), field_path)
 
 
 def likely_mistakes(requests: Sequence[ContentPattern]) -> Iterator[str]:
@@ -145,11 +153,11 @@ def likely_mistakes(requests: Sequence[ContentPattern]) -> Iterator[str]:
                     f"{quoted(encoded[0])} in the path {quoted(pattern.path)} never matches, because paths are "
                     "percent-decoded first; write a dot in its place"
                 )
-            if _demands(pattern.host, ":") and "[" not in pattern.host:
+            if _requires_text(pattern.host, ":") and "[" not in pattern.host:
                 yield f"no host matches {quoted(pattern.host)}, because the port is not compared; leave it out"
 
 
-def _demands(pattern: str, mark: str) -> bool:
-    """Return whether the first occurrence of the text `mark` in a regex is outside all groups; False if absent."""
-    before, found, _ = pattern.partition(mark)
-    return bool(found) and before.count("(") == before.count(")")
+def _requires_text(pattern: str, text: str) -> bool:
+    """Return whether the first occurrence of the text `text` in a regex is outside all groups; False if absent."""
+    before, separator, _ = pattern.partition(text)
+    return bool(separator) and before.count("(") == before.count(")")

@@ -13,11 +13,10 @@ from weave.npc.policy.cilium_ports import likely_mistakes, parse_plain_ports, pa
 from weave.npc.policy.fields import Fields, ManifestError, fields, items, quoted
 from weave.npc.policy.model import (
     DNS_PORT,
-    Action,
     AnyPort,
     BlockPeer,
     ClusterPeer,
-    Invalid,
+    InvalidPart,
     Operator,
     OutsidePeer,
     Peer,
@@ -28,6 +27,7 @@ from weave.npc.policy.model import (
     Protocol,
     Requirement,
     Selector,
+    TierAction,
     TierRule,
 )
 from weave.npc.policy.selectors import EVERYTHING
@@ -42,78 +42,80 @@ DIRECTIONS = {"ingress": "from", "egress": "to"}
 _PORT_FIELDS = ("toPorts", "icmps")
 
 
-def parse_rules(read: Fields, field: str, where: str, problems: list[str]) -> tuple[PolicyRule, ...] | None:
+def parse_rules(section: Fields, field: str, field_path: str, problems: list[str]) -> tuple[PolicyRule, ...] | None:
     """Return the allow rules of the field `ingress` or `egress`; None if it has no rules."""
     try:
-        listed = items(read.get(field), where)
+        listed = items(section.get(field), field_path)
     except ManifestError as exc:
         problems.append(f"{exc}; the policy opens nothing there.")
         return ()
     if not listed:
         return None
     return tuple(
-        replace(rule, place=place)
-        for place, entry in _places(listed, where)
-        for rule in _rule(entry, place, field, problems)
+        replace(rule, rule_path=rule_path)
+        for rule_path, entry in _with_paths(listed, field_path)
+        for rule in _rule(entry, rule_path, field, problems)
     )
 
 
-def parse_denials(read: Fields, direction: str, where: str, problems: list[str]) -> tuple[TierRule, ...]:
+def parse_denials(section: Fields, direction: str, field_path: str, problems: list[str]) -> tuple[TierRule, ...]:
     """Return the deny rules of the field `ingressDeny` or `egressDeny`."""
     try:
-        listed = items(read.get(f"{direction}Deny"), where)
+        listed = items(section.get(f"{direction}Deny"), field_path)
     except ManifestError as exc:
         problems.append(f"{exc}; the policy denies everything there.")
-        return (_deny((Invalid(str(exc)),), None),)
-    found: list[TierRule] = []
-    for place, entry in _places(listed, where):
+        return (_deny((InvalidPart(str(exc)),), None),)
+    denials: list[TierRule] = []
+    for rule_path, entry in _with_paths(listed, field_path):
         try:
-            rules = _denial(entry, place, direction, problems)
+            rules = _denial(entry, rule_path, direction, problems)
         except ManifestError as exc:
             problems.append(f"{exc}; this rule denies everything.")
-            rules = [_deny((Invalid(str(exc)),), None)]
-        found += (replace(rule, place=place) for rule in rules)
-    return tuple(found)
+            rules = [_deny((InvalidPart(str(exc)),), None)]
+        denials += (replace(rule, rule_path=rule_path) for rule in rules)
+    return tuple(denials)
 
 
-def _places(listed: Sequence[object], where: str) -> Iterator[tuple[str, object]]:
-    return ((f"{where}[{index}]", entry) for index, entry in enumerate(listed))
+def _with_paths(listed: Sequence[object], field_path: str) -> Iterator[tuple[str, object]]:
+    return ((f"{field_path}[{index}]", entry) for index, entry in enumerate(listed))
 
 
-def _denial(value: object, where: str, direction: str, problems: list[str]) -> list[TierRule]:
-    read = fields(value, where)
+def _denial(value: object, field_path: str, direction: str, problems: list[str]) -> list[TierRule]:
+    read = fields(value, field_path)
     if not read:
-        raise ManifestError(f"{where} has no peers; to deny all peers, write {DIRECTIONS[direction]}Entities: [all]")
+        raise ManifestError(
+            f"{field_path} has no peers; to deny all peers, write {DIRECTIONS[direction]}Entities: [all]"
+        )
     unknown = sorted(read.keys() - {*PEER_FIELDS[direction], *_PORT_FIELDS} | read.keys() & {"toFQDNs"})
     is_peer_unknown = any(key.startswith(DIRECTIONS[direction]) for key in unknown)
     if unknown:
         problems.append(
-            f"{where} has the field {quoted(unknown[0])}, which this version does not support; this rule "
+            f"{field_path} has the field {quoted(unknown[0])}, which this version does not support; this rule "
             f"denies {'its ports for all peers' if is_peer_unknown else 'what its other fields match'}."
         )
     try:
-        peers = ALL_PEERS if is_peer_unknown else _denied_peers(read, where, direction, problems)
+        peers = ALL_PEERS if is_peer_unknown else _denied_peers(read, field_path, direction, problems)
     except ManifestError as exc:
         problems.append(f"{exc}; this rule denies its ports for all peers.")
         peers = ALL_PEERS
     try:
-        ports = _denied_ports(read, where, problems)
+        ports = _denied_ports(read, field_path, problems)
     except ManifestError as exc:
         problems.append(f"{exc}; this rule denies all ports for its peers.")
         ports = None
     return [] if () in (peers, ports) else [_deny(peers, ports)]
 
 
-def _denied_peers(read: Fields, where: str, direction: str, problems: list[str]) -> tuple[Peer, ...]:
-    peers = parse_peers(read, where, direction, problems)
+def _denied_peers(section: Fields, field_path: str, direction: str, problems: list[str]) -> tuple[Peer, ...]:
+    peers = parse_peers(section, field_path, direction, problems)
     if peers is None:
         return ALL_PEERS
     for peer in peers:
-        if isinstance(peer, Invalid):
+        if isinstance(peer, InvalidPart):
             raise ManifestError(peer.reason)
-    if "host" in items(read.get("fromEntities"), where):
+    if "host" in items(section.get("fromEntities"), field_path):
         problems.append(
-            f"{where}.fromEntities has 'host', but a node always reaches its own pods; this entry matches nothing."
+            f"{field_path}.fromEntities has 'host', but a node always reaches its own pods; this entry matches nothing."
         )
     return tuple(map(_as_denied, peers))
 
@@ -131,19 +133,19 @@ def _as_denied(peer: Peer) -> Peer:
     return peer
 
 
-def _denied_ports(read: Fields, where: str, problems: list[str]) -> tuple[Port, ...] | None:
+def _denied_ports(section: Fields, field_path: str, problems: list[str]) -> tuple[Port, ...] | None:
     """Return the ports and ICMP types of a deny rule; None means all traffic."""
-    listed, icmps = (items(read.get(name), f"{where}.{name}") for name in _PORT_FIELDS)
+    listed, icmps = (items(section.get(name), f"{field_path}.{name}") for name in _PORT_FIELDS)
     ports: list[Port] = [
         port
-        for place, entry in _places(listed, f"{where}.toPorts")
-        for port in parse_plain_ports(fields(entry, place, ("ports",)), place)
+        for rule_path, entry in _with_paths(listed, f"{field_path}.toPorts")
+        for port in parse_plain_ports(fields(entry, rule_path, ("ports",)), rule_path)
     ]
-    for place, entry in _places(icmps, f"{where}.icmps"):
-        types, always_allowed = parse_icmps(entry, place)
+    for rule_path, entry in _with_paths(icmps, f"{field_path}.icmps"):
+        types, always_allowed = parse_icmps(entry, rule_path)
         ports += types
         problems += (
-            f"{place} has ICMP type {number}, which is allowed or denied with the connection that it belongs "
+            f"{rule_path} has ICMP type {number}, which is allowed or denied with the connection that it belongs "
             "to; this entry matches nothing."
             for number in always_allowed
         )
@@ -158,85 +160,87 @@ def _with_hosts(peer: Peer) -> OutsidePeer | None:
 
 
 def parse_requirements(
-    read: Fields, direction: str, where: str, home: Selector, problems: list[str]
+    section: Fields, direction: str, field_path: str, default_namespaces: Selector, problems: list[str]
 ) -> tuple[TierRule, ...]:
     """Return rules that deny all pods without the labels that `fromRequires` or `toRequires` demand.
 
     In Cilium, these two fields never allow traffic. They only restrict what other rules allow for the same pods.
     """
     field = f"{DIRECTIONS[direction]}Requires"
-    listed = read.get(direction)
-    found: list[TierRule] = []
-    for rule_path, entry in _places(listed if isinstance(listed, list | tuple) else (), where):
-        place = f"{rule_path}.{field}"
+    listed = section.get(direction)
+    rules: list[TierRule] = []
+    for rule_path, entry in _with_paths(listed if isinstance(listed, list | tuple) else (), field_path):
+        entry_path = f"{rule_path}.{field}"
         try:
-            for count, value in enumerate(items(entry.get(field) if isinstance(entry, Mapping) else None, place)):
-                pods, namespaces = parse_endpoints(value, f"{place}[{count}]")
+            for count, value in enumerate(items(entry.get(field) if isinstance(entry, Mapping) else None, entry_path)):
+                pods, namespaces = parse_endpoints(value, f"{entry_path}[{count}]")
                 lacking = (
-                    *(PodPeer(EVERYTHING, one) for one in _opposites(pods)),
-                    *(PodPeer(one, EVERYTHING) for one in _opposites(namespaces or home)),
+                    *(PodPeer(EVERYTHING, selector) for selector in _complement(pods)),
+                    *(PodPeer(selector, EVERYTHING) for selector in _complement(namespaces or default_namespaces)),
                 )
                 joined = tuple(ClusterPeer(EVERYTHING, peer, is_denied=True) for peer in lacking)
-                found += [replace(_deny(peers, None), place=place) for peers in (lacking, joined) if peers]
+                rules += [replace(_deny(peers, None), rule_path=entry_path) for peers in (lacking, joined) if peers]
         except ManifestError as exc:
             problems.append(f"{exc}; this rule denies everything.")
-            found.append(replace(_deny((Invalid(str(exc)),), None), place=place))
-    return tuple(found)
+            rules.append(replace(_deny((InvalidPart(str(exc)),), None), rule_path=entry_path))
+    return tuple(rules)
 
 
-def _opposites(selector: Selector) -> Iterator[Selector]:
+def _complement(selector: Selector) -> Iterator[Selector]:
     """Yield selectors whose union is the complement of a selector."""
-    for one in selector.requirements:
-        yield Selector((Requirement(one.key, _OPPOSITES[one.operator], one.values),))
+    for requirement in selector.requirements:
+        yield Selector((Requirement(requirement.key, _OPPOSITES[requirement.operator], requirement.values),))
 
 
 def _deny(peers: tuple[Peer, ...], ports: tuple[Port, ...] | None) -> TierRule:
-    return TierRule("", Action.DENY, peers, ports)
+    return TierRule("", TierAction.DENY, peers, ports)
 
 
-def _rule(value: object, where: str, direction: str, problems: list[str]) -> list[PolicyRule]:
+def _rule(value: object, field_path: str, direction: str, problems: list[str]) -> list[PolicyRule]:
     """Parse one Cilium allow rule into a list of `PolicyRule` values.
 
     All ports without L7 rules share one `PolicyRule`. Each `toPorts` entry with L7 rules gets its own.
     """
     prefix = DIRECTIONS[direction]
     try:
-        read = fields(value, where, (*PEER_FIELDS[direction], f"{prefix}Requires", *_PORT_FIELDS))
+        read = fields(value, field_path, (*PEER_FIELDS[direction], f"{prefix}Requires", *_PORT_FIELDS))
         if not read.keys() - {f"{prefix}Requires"}:  # a rule without peers only isolates
             return []
-        peers = parse_peers(read, where, direction, problems)
+        peers = parse_peers(read, field_path, direction, problems)
         if peers is None and f"{prefix}Requires" in read:
-            raise ManifestError(f"{where} has {prefix}Requires, but not {prefix}Endpoints")  # noqa: TRY301 - handled below
-        problems += (f"{peer.reason}; this entry matches nothing." for peer in peers or () if isinstance(peer, Invalid))
-        peers = None if peers is None else tuple(peer for peer in peers if not isinstance(peer, Invalid))
-        listed, icmps = (items(read.get(name), f"{where}.{name}") for name in _PORT_FIELDS)
+            raise ManifestError(f"{field_path} has {prefix}Requires, but not {prefix}Endpoints")  # noqa: TRY301 - handled below
+        problems += (
+            f"{peer.reason}; this entry matches nothing." for peer in peers or () if isinstance(peer, InvalidPart)
+        )
+        peers = None if peers is None else tuple(peer for peer in peers if not isinstance(peer, InvalidPart))
+        listed, icmps = (items(read.get(name), f"{field_path}.{name}") for name in _PORT_FIELDS)
     except ManifestError as exc:
         problems.append(f"{exc}; this rule opens nothing.")
         return []
     if peers == ():
         return []
     plain: list[Port] = []
-    found = []
-    for place, entry in _places(listed, f"{where}.toPorts"):
+    rules = []
+    for rule_path, entry in _with_paths(listed, f"{field_path}.toPorts"):
         try:
-            ports, requests = parse_ports(entry, place, is_egress=direction == "egress")
+            ports, requests = parse_ports(entry, rule_path, is_egress=direction == "egress")
         except ManifestError as exc:
             problems.append(f"{exc}; this entry opens nothing.")
             continue
         if requests is None:
             plain += ports
         else:
-            found.append(PolicyRule(peers, ports, requests))
-            problems += (f"{place}.rules.http: {warning}." for warning in likely_mistakes(requests))
-    for place, entry in _places(icmps, f"{where}.icmps"):
+            rules.append(PolicyRule(peers, ports, requests))
+            problems += (f"{rule_path}.rules.http: {warning}." for warning in likely_mistakes(requests))
+    for rule_path, entry in _with_paths(icmps, f"{field_path}.icmps"):
         try:
-            plain += parse_icmps(entry, place)[0]
+            plain += parse_icmps(entry, rule_path)[0]
         except ManifestError as exc:
             problems.append(f"{exc}; this entry opens nothing.")
     if (listed or icmps) and not plain:
-        return found
+        return rules
     dns = _dns_at_hosts(peers, plain) if direction == "egress" else []
-    return [PolicyRule(peers, tuple(plain) or None), *dns, *found]
+    return [PolicyRule(peers, tuple(plain) or None), *dns, *rules]
 
 
 def _dns_at_hosts(peers: Sequence[Peer] | None, ports: Sequence[Port]) -> list[PolicyRule]:

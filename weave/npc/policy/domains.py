@@ -22,45 +22,45 @@ _LABEL = r"[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9_])?"
 _NAME = re.compile(rf"({_LABEL}\.)+{_LABEL}", re.ASCII)
 
 
-def parse_domain(value: object, where: str) -> str:
+def parse_domain(value: object, field_path: str) -> str:
     """Parse a domain name, or a wildcard such as `*.example.org`; raise `ManifestError` for anything else."""
-    written = text(value, where)
+    written = text(value, field_path)
     name = written.lower().removesuffix(".")
     if not is_domain(name.removeprefix(WILDCARD)) or name.replace(".", "").isdecimal():
         hint = "; write international names as xn--..." if not written.isascii() else ""
         raise ManifestError(
-            f"{where} should have names like api.example.org or *.example.org, not {quoted(written)}{hint}"
+            f"{field_path} should have names like api.example.org or *.example.org, not {quoted(written)}{hint}"
         )
     return name
 
 
-def parse_cilium_domain(value: object, where: str) -> str:
+def parse_cilium_domain(value: object, field_path: str) -> str:
     """Parse a name or wildcard as CiliumNetworkPolicy writes it; raise `ManifestError` for anything else."""
-    written = text(value, where)
+    written = text(value, field_path)
     for cilium_prefix, internal_prefix in (("**.", WILDCARD), ("*.", ONE_LABEL), ("", "")):
         if written.startswith(cilium_prefix):
             name = written.removeprefix(cilium_prefix)
             if "*" in name:
                 raise ManifestError(
-                    f"{where} should have names like api.example.org, *.example.org or "
+                    f"{field_path} should have names like api.example.org, *.example.org or "
                     f"**.example.org, not {quoted(written)}"
                 )
-            return internal_prefix + parse_domain(name, where)
+            return internal_prefix + parse_domain(name, field_path)
     raise AssertionError(written)
 
 
-def parse_name_pattern(value: object, where: str) -> str:
+def parse_name_pattern(value: object, field_path: str) -> str:
     """Parse a `matchPattern` of `toFQDNs`; raise `ManifestError` if the pattern is invalid."""
-    written = text(value, where)
+    written = text(value, field_path)
     name = written.lower().removesuffix(".")
     if name in (ANY_NAME, "**"):
         return ANY_NAME
     prefix, rest = (WILDCARD, name.removeprefix("**.")) if name.startswith("**.") else ("", name)
     if "*" not in rest:
-        return parse_cilium_domain(written, where)
+        return parse_cilium_domain(written, field_path)
     if not is_domain(rest.replace("*", "a")):
         raise ManifestError(
-            f"{where} should be a pattern like *.example.org or api-*.example.org, not {quoted(written)}"
+            f"{field_path} should be a pattern like *.example.org or api-*.example.org, not {quoted(written)}"
         )
     return prefix + re.sub(r"\*+", "?", rest)
 
@@ -74,7 +74,8 @@ def matches_domain(pattern: str, name: str) -> bool:
     """Return whether a lower-case domain name matches `pattern`, a parsed name or wildcard from a policy."""
     if pattern in (name, ANY_NAME):
         return True
-    globs, labels = pattern.replace("?", "*").split("."), name.split(".")
+    globs = pattern.replace("?", "*").split(".")
+    labels = name.split(".")
     if pattern.startswith(WILDCARD):
         labels = labels[-len(globs) :]
     return len(globs) == len(labels) and all(map(fnmatchcase, labels, globs))

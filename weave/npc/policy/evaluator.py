@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from weave.npc.policy.matching import (
-    ConnectionEnd,
+    ConnectionEndpoint,
     PodConnection,
     Policies,
     matches_peer,
@@ -23,7 +23,7 @@ from weave.npc.policy.matching import (
     rules_of,
     tier_rules_of,
 )
-from weave.npc.policy.model import Action, Direction, Invalid, Pod, PolicyRule, Tier, TierRule
+from weave.npc.policy.model import Direction, InvalidPart, Pod, PolicyRule, Tier, TierAction, TierRule
 from weave.npc.policy.requests import matches_content
 
 
@@ -61,7 +61,7 @@ class PolicyFinding:
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class DirectionDecision:
     """The verdict for ingress or egress. The last stage in `findings` decided the verdict."""
 
     direction: Direction
@@ -77,8 +77,8 @@ class Decision:
 class PolicyVerdict:
     """The decisions for both directions."""
 
-    egress: Decision
-    ingress: Decision
+    egress: DirectionDecision
+    ingress: DirectionDecision
 
     @property
     def allowed(self) -> bool:
@@ -100,7 +100,7 @@ def evaluate(policies: Policies, connection: PodConnection) -> PolicyVerdict:
     )
 
 
-def decide(policies: Policies, connection: PodConnection, direction: Direction) -> Decision:
+def decide(policies: Policies, connection: PodConnection, direction: Direction) -> DirectionDecision:
     """Evaluate a connection against the policies of one direction."""
     findings = []
     for evaluator in EVALUATORS:
@@ -108,11 +108,11 @@ def decide(policies: Policies, connection: PodConnection, direction: Direction) 
         findings.append(finding)
         if finding.verdict is not StageVerdict.NEXT:
             break
-    return Decision(direction, tuple(findings))
+    return DirectionDecision(direction, tuple(findings))
 
 
 def _exempt(policies: Policies, connection: PodConnection, direction: Direction) -> PolicyFinding:
-    subject, peer = _sides(connection, direction)
+    subject, peer = _subject_and_peer(connection, direction)
     reason = ""
     if subject.pod is None:
         reason = "it is not a pod"
@@ -137,7 +137,7 @@ def _tier(
     policies: Policies, connection: PodConnection, direction: Direction, tier: Tier, stage: Stage
 ) -> PolicyFinding:
     """Apply the first matching rule of a policy tier. A Pass rule skips the rest of the tier."""
-    subject, peer = _sides(connection, direction)
+    subject, peer = _subject_and_peer(connection, direction)
     assert subject.pod is not None
     for policy in policies.tier(subject.pod, direction, tier):
         for index, rule in enumerate(tier_rules_of(policy, direction)):
@@ -147,36 +147,45 @@ def _tier(
     return _UNDECIDED[stage]
 
 
-_VERDICTS = {Action.ACCEPT: StageVerdict.ACCEPT, Action.DENY: StageVerdict.DENY, Action.PASS: StageVerdict.NEXT}
+_VERDICTS = {
+    TierAction.ACCEPT: StageVerdict.ACCEPT,
+    TierAction.DENY: StageVerdict.DENY,
+    TierAction.PASS: StageVerdict.NEXT,
+}
 
 
 def _action(
-    policies: Policies, rule: TierRule, subject: Pod, peer: ConnectionEnd, connection: PodConnection
-) -> Action | None:
+    policies: Policies, rule: TierRule, subject: Pod, peer: ConnectionEndpoint, connection: PodConnection
+) -> TierAction | None:
     """Return a rule's action for a connection; None if the rule does not match."""
-    if any(isinstance(part, Invalid) for part in (*rule.peers, *(rule.ports or ()))):
-        return None if rule.action is Action.ACCEPT else Action.DENY
-    if not any(matches_peer(policies, one, peer, own_namespace=None, own_node=subject.node) for one in rule.peers):
+    if any(isinstance(part, InvalidPart) for part in (*rule.peers, *(rule.ports or ()))):
+        return None if rule.action is TierAction.ACCEPT else TierAction.DENY
+    if not any(
+        matches_peer(policies, rule_peer, peer, own_namespace=None, own_node=subject.node) for rule_peer in rule.peers
+    ):
         return None
     return rule.action if matches_ports(rule.ports, connection) else None
 
 
 def _network_policies(policies: Policies, connection: PodConnection, direction: Direction) -> PolicyFinding:
     """Evaluate NetworkPolicies: if any policy selects the pod, allow only the traffic that a rule matches."""
-    subject, peer = _sides(connection, direction)
+    subject, peer = _subject_and_peer(connection, direction)
     assert subject.pod is not None
-    governing = policies.governing(subject.pod, direction)
+    governing = policies.selecting_policies(subject.pod, direction)
     for policy in governing:
         for index, rule in enumerate(rules_of(policy, direction) or ()):
-            if _opens(policies, subject.pod, rule, peer, connection):
+            if _allows(policies, subject.pod, rule, peer, connection):
                 return PolicyFinding(Stage.POLICY, StageVerdict.ACCEPT, (f"{policy.namespace}/{policy.name}",), index)
     names = tuple(f"{policy.namespace}/{policy.name}" for policy in governing)
     return PolicyFinding(Stage.POLICY, StageVerdict.DENY if names else StageVerdict.NEXT, names)
 
 
-def _opens(policies: Policies, subject: Pod, rule: PolicyRule, peer: ConnectionEnd, connection: PodConnection) -> bool:
+def _allows(
+    policies: Policies, subject: Pod, rule: PolicyRule, peer: ConnectionEndpoint, connection: PodConnection
+) -> bool:
     is_peer = rule.peers is None or any(
-        matches_peer(policies, one, peer, own_namespace=subject.namespace, own_node=subject.node) for one in rule.peers
+        matches_peer(policies, rule_peer, peer, own_namespace=subject.namespace, own_node=subject.node)
+        for rule_peer in rule.peers
     )
     return (
         is_peer
@@ -200,18 +209,22 @@ EVALUATORS: Sequence[Evaluator] = (_exempt, _admin, _network_policies, _baseline
 # Subject and peer
 
 
-def _sides(connection: PodConnection, direction: Direction) -> tuple[ConnectionEnd, ConnectionEnd]:
+def _subject_and_peer(connection: PodConnection, direction: Direction) -> tuple[ConnectionEndpoint, ConnectionEndpoint]:
     """Return the endpoint whose policies are evaluated in this direction, and the other endpoint."""
     if direction is Direction.INGRESS:
         return connection.destination, connection.source
     return connection.source, connection.destination
 
 
-def _same(one: Pod, other: Pod) -> bool:
-    return (one.namespace, one.name) == (other.namespace, other.name)
+def _same(first: Pod, second: Pod) -> bool:
+    return (first.namespace, first.name) == (second.namespace, second.name)
 
 
-def _is_node_of(policies: Policies, end: ConnectionEnd, pod: Pod) -> bool:
+def _is_node_of(policies: Policies, endpoint: ConnectionEndpoint, pod: Pod) -> bool:
     """Return whether an endpoint is the node of a pod."""
     node = policies.cluster.nodes.get(pod.node or "")
-    return node is not None and end.address in node.all_addresses and (end.pod is None or end.pod.host_network)
+    return (
+        node is not None
+        and endpoint.address in node.all_addresses
+        and (endpoint.pod is None or endpoint.pod.host_network)
+    )

@@ -9,17 +9,17 @@ from typing import TypeVar
 
 from weave.npc.policy.cilium_peers import ALL_EXTERNAL, ALL_PEERS
 from weave.npc.policy.model import (
-    Action,
-    Cluster,
     ClusterPolicy,
+    ClusterSnapshot,
     HostPeer,
-    Invalid,
+    InvalidPart,
     NetworkPolicy,
     NodePeer,
     OutsidePeer,
     Peer,
     PolicyRule,
     ServicePeer,
+    TierAction,
     TierRule,
 )
 
@@ -51,24 +51,25 @@ class FailClosed:
     """Rewrites policies to fail closed. The result is cached, because the compiler compares policies by identity."""
 
     _inputs: tuple[object, ...] = ()
-    _result: Cluster = field(default_factory=Cluster)
+    _result: ClusterSnapshot = field(default_factory=ClusterSnapshot)
 
-    def apply(self, cluster: Cluster, *, knows_hosts: bool, knows_services: bool) -> Cluster:
+    def apply(self, cluster: ClusterSnapshot, *, knows_hosts: bool, knows_services: bool) -> ClusterSnapshot:
         """Return the cluster with fail-closed versions of the rules that depend on unknown hosts or services."""
         if knows_hosts and knows_services:
             return cluster
         inputs = (knows_hosts, knows_services, cluster.policies, cluster.cluster_policies)
         if inputs != self._inputs:
-            self._inputs, self._result = inputs, cluster
+            self._inputs = inputs
+            self._result = cluster
             for is_known, substitute in ((knows_hosts, _without_hosts), (knows_services, _without_services)):
                 self._result = self._result if is_known else _rewritten(self._result, substitute)
         return replace(cluster, policies=self._result.policies, cluster_policies=self._result.cluster_policies)
 
 
-def _rewritten(cluster: Cluster, substitute: Substitute) -> Cluster:
-    return Cluster(
-        policies={key: _policy(one, substitute) for key, one in cluster.policies.items()},
-        cluster_policies={name: _policy(one, substitute) for name, one in cluster.cluster_policies.items()},
+def _rewritten(cluster: ClusterSnapshot, substitute: Substitute) -> ClusterSnapshot:
+    return ClusterSnapshot(
+        policies={key: _policy(policy, substitute) for key, policy in cluster.policies.items()},
+        cluster_policies={name: _policy(policy, substitute) for name, policy in cluster.cluster_policies.items()},
     )
 
 
@@ -84,6 +85,6 @@ def _policy(policy: Policy, substitute: Substitute) -> Policy:
 def _rule(rule: Rule, substitute: Substitute) -> Rule:
     if rule.peers is None:
         return rule
-    allows = isinstance(rule, PolicyRule) or rule.action is not Action.DENY
+    allows = isinstance(rule, PolicyRule) or rule.action is not TierAction.DENY
     peers = tuple(other for peer in rule.peers for other in substitute(peer, allows))
-    return replace(rule, peers=peers or (Invalid("the addresses of the hosts are not known yet"),))
+    return replace(rule, peers=peers or (InvalidPart("the addresses of the hosts are not known yet"),))

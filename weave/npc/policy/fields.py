@@ -55,19 +55,19 @@ def _kind(value: object) -> str:
             return "an unsupported value"
 
 
-def fields(value: object, where: str, known: Iterable[str] | None = None) -> Fields:
+def fields(value: object, field_path: str, known_fields: Iterable[str] | None = None) -> Fields:
     """Return the non-null fields of an object; null counts as an empty object."""
     if value is None:
         return {}
     if not isinstance(value, Mapping):
-        raise ManifestError(f"{where} should be an object, not {quoted(value)}")
+        raise ManifestError(f"{field_path} should be an object, not {quoted(value)}")
     if len(value) > MAX_ITEMS:
-        raise ManifestError(f"{where} has more than {MAX_ITEMS} fields")
+        raise ManifestError(f"{field_path} has more than {MAX_ITEMS} fields")
     for key in value:
         if not isinstance(key, str):
-            raise ManifestError(f"{where} has {quoted(key)} as a field; field names must be strings")
-        if known is not None and key not in known:
-            raise ManifestError(f"{where} has the field {quoted(key)}, which this version does not support")
+            raise ManifestError(f"{field_path} has {quoted(key)} as a field; field names must be strings")
+        if known_fields is not None and key not in known_fields:
+            raise ManifestError(f"{field_path} has the field {quoted(key)}, which this version does not support")
     return {key: inner for key, inner in value.items() if inner is not None}
 
 
@@ -76,50 +76,50 @@ def nulls(value: object) -> list[str]:
     return [key for key, inner in value.items() if inner is None] if isinstance(value, Mapping) else []
 
 
-def items(value: object, where: str) -> Sequence[object]:
+def items(value: object, field_path: str) -> Sequence[object]:
     """Return a list; null counts as an empty list."""
     if value is None:
         return ()
     if not isinstance(value, list | tuple):
-        raise ManifestError(f"{where} should be a list, not {quoted(value)}")
+        raise ManifestError(f"{field_path} should be a list, not {quoted(value)}")
     if len(value) > MAX_ITEMS:
-        raise ManifestError(f"{where} has more than {MAX_ITEMS} items")
+        raise ManifestError(f"{field_path} has more than {MAX_ITEMS} items")
     return value
 
 
-def text(value: object, where: str, longest: int = MAX_TEXT_CHARACTERS) -> str:
+def text(value: object, field_path: str, max_len: int = MAX_TEXT_CHARACTERS) -> str:
     """Return a printable string; raise `ManifestError` for anything else."""
     if not isinstance(value, str):
         hint = "; put it in quotes" if isinstance(value, int | float) else ""
-        raise ManifestError(f"{where} should be a string, not {quoted(value)}{hint}")
-    if len(value) > longest:
-        raise ManifestError(f"{where} has more than {longest} characters")
+        raise ManifestError(f"{field_path} should be a string, not {quoted(value)}{hint}")
+    if len(value) > max_len:
+        raise ManifestError(f"{field_path} has more than {max_len} characters")
     if not value.isprintable():
-        raise ManifestError(f"{where} has unprintable characters: {quoted(value)}")
+        raise ManifestError(f"{field_path} has unprintable characters: {quoted(value)}")
     return value
 
 
-def number(value: object, where: str, low: int, high: int) -> int:
+def number(value: object, field_path: str, low: int, high: int) -> int:
     """Return an integer in an inclusive range."""
     if isinstance(value, bool) or not isinstance(value, int):
-        raise ManifestError(f"{where} should be an integer, not {quoted(value)}")
+        raise ManifestError(f"{field_path} should be an integer, not {quoted(value)}")
     if not low <= value <= high:
-        raise ManifestError(f"{where} should be {low} to {high}, not {quoted(value)}")
+        raise ManifestError(f"{field_path} should be {low} to {high}, not {quoted(value)}")
     return value
 
 
-def boolean(value: object, where: str) -> bool:
+def boolean(value: object, field_path: str) -> bool:
     """Return a boolean; null counts as false."""
     if not isinstance(value, bool | None):
-        raise ManifestError(f"{where} should be true or false, not {quoted(value)}")
+        raise ManifestError(f"{field_path} should be true or false, not {quoted(value)}")
     return bool(value)
 
 
-def plain_name(value: object, where: str) -> str:
+def plain_name(value: object, field_path: str) -> str:
     """Validate and return an object's name. Upper case is allowed, because names outside Kubernetes may use it."""
-    name = text(value, where, MAX_NAME_CHARACTERS)
+    name = text(value, field_path, MAX_NAME_CHARACTERS)
     if not name:
-        raise ManifestError(f"{where} is empty")
+        raise ManifestError(f"{field_path} is empty")
     return name
 
 
@@ -128,41 +128,42 @@ def safe_name(name: str) -> str:
     return _UNSAFE.sub("-", name[:MAX_NAME_CHARACTERS].lower()).strip("-.") or "nameless"
 
 
-def labels(value: object, where: str, longest: int = MAX_VALUE_CHARACTERS) -> dict[str, str]:
+def labels(value: object, field_path: str, max_len: int = MAX_VALUE_CHARACTERS) -> dict[str, str]:
     """Return the labels of an object, sorted by key. As in Kubernetes, a null label value becomes an empty string."""
-    read = {**fields(value, where), **dict.fromkeys(nulls(value), "")}
+    read = {**fields(value, field_path), **dict.fromkeys(nulls(value), "")}
     for key, inner in read.items():
-        label_key(key, where)
-        text(inner, f"{where}[{quoted(key)}]", longest)
+        label_key(key, field_path)
+        text(inner, f"{field_path}[{quoted(key)}]", max_len)
     return {key: str(read[key]) for key in sorted(read)}
 
 
-def label_key(value: object, where: str) -> str:
+def label_key(value: object, field_path: str) -> str:
     """Return the key of a label."""
-    key = text(value, f"a key of {where}", MAX_LABEL_KEY_CHARACTERS)
+    key = text(value, f"a key of {field_path}", MAX_LABEL_KEY_CHARACTERS)
     if not key:
-        raise ManifestError(f"{where} has an empty key")
+        raise ManifestError(f"{field_path} has an empty key")
     return key
 
 
-def require_bounded(value: object, where: str) -> None:
+def require_bounded(value: object, field_path: str) -> None:
     """Raise `ManifestError` if an object has too many nested values; this bounds the cost of parsing it."""
-    parts, waiting = 0, [value]
+    parts = 0
+    waiting = [value]
     while waiting:
         inner = waiting.pop()
         parts += 1
         if parts > MAX_PARTS or len(waiting) > MAX_PARTS:
-            raise ManifestError(f"{where} has more than {MAX_PARTS} parts (nested values), which is the limit")
+            raise ManifestError(f"{field_path} has more than {MAX_PARTS} parts (nested values), which is the limit")
         if isinstance(inner, Mapping):
             waiting.extend(inner.values())
         elif isinstance(inner, list | tuple):
             waiting.extend(inner)
 
 
-def only_one(value: object, where: str, known: Sequence[str]) -> tuple[str, object]:
-    """Return the name and value of the one field that is set; exactly one of `known` must be set."""
-    read = fields(value, where, known)
+def exactly_one_field(value: object, field_path: str, known_fields: Sequence[str]) -> tuple[str, object]:
+    """Return the name and value of the one field that is set; exactly one of `known_fields` must be set."""
+    read = fields(value, field_path, known_fields)
     if len(read) != 1:
         have = " and ".join(sorted(read)) or "none of them"
-        raise ManifestError(f"{where} should have exactly one of {', '.join(known)}; it has {have}")
+        raise ManifestError(f"{field_path} should have exactly one of {', '.join(known_fields)}; it has {have}")
     return next(iter(read.items()))

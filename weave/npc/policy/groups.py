@@ -14,16 +14,16 @@ from itertools import pairwise
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, address_at, ip_network
 from weave.defaults import MAX_PORT
 from weave.npc.policy.joined import listed_addresses
-from weave.npc.policy.matching import ConnectionEnd, end_of, resolve
+from weave.npc.policy.matching import ConnectionEndpoint, endpoint_of, resolve
 from weave.npc.policy.model import (
     ICMP_TYPES,
     BlockPeer,
-    Cluster,
     ClusterPeer,
+    ClusterSnapshot,
     DomainPeer,
     HostPeer,
     IcmpType,
-    Invalid,
+    InvalidPart,
     Key,
     Labels,
     NamedPort,
@@ -52,13 +52,13 @@ class GroupKind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class EndGroup:
-    """An equivalence class of endpoints under all policies; `end` is a representative member."""
+class EndpointGroup:
+    """An equivalence class of endpoints under all policies; `endpoint` is a representative member."""
 
     kind: GroupKind
     members: tuple[str, ...]
     """The members: `namespace/name` of pods, node names, a CIDR block or a domain name."""
-    end: ConnectionEnd = field(compare=False)
+    endpoint: ConnectionEndpoint = field(compare=False)
 
     def __str__(self) -> str:
         more = f" and {len(self.members) - 1} more" if len(self.members) > 1 else ""
@@ -77,7 +77,7 @@ class PortGroup:
     def __str__(self) -> str:
         name = "icmp" if self.protocol is None else self.protocol.value.lower()
         everything = ICMP_TYPES.values() if self.protocol is None else [(1, MAX_PORT)]
-        if all(one in everything for one in self.ranges):
+        if all(port_range in everything for port_range in self.ranges):
             return name
         return f"{name}/" + ",".join(str(first) if first == last else f"{first}-{last}" for first, last in self.ranges)
 
@@ -105,58 +105,58 @@ class Mentions:
     icmp_types: set[int] = field(default_factory=set)
 
 
-def mentions_of(clusters: Iterable[Cluster]) -> Mentions:
+def mentions_of(clusters: Iterable[ClusterSnapshot]) -> Mentions:
     """Collect the label keys, namespaces, CIDR blocks, ports and domains that any policy in `clusters` refers to."""
-    found = Mentions()
+    mentions = Mentions()
     for cluster in clusters:
         for policy in cluster.policies.values():
-            found.namespaces.add(policy.namespace)
-            found.pod_keys |= _keys(policy.pods)
+            mentions.namespaces.add(policy.namespace)
+            mentions.pod_keys |= _keys(policy.pods)
             for rule in (*(policy.ingress or ()), *(policy.egress or ())):
-                _add(found, rule.peers or (), rule.ports or ())
+                _add(mentions, rule.peers or (), rule.ports or ())
         for tiered in cluster.cluster_policies.values():
-            found.pod_keys |= _keys(tiered.pods)
-            found.namespace_keys |= _keys(tiered.namespaces)
+            mentions.pod_keys |= _keys(tiered.pods)
+            mentions.namespace_keys |= _keys(tiered.namespaces)
             for tier_rule in (*tiered.ingress, *tiered.egress):
-                _add(found, tier_rule.peers, tier_rule.ports or ())
-        if found.has_other_clusters:
-            found.blocks.update(cluster.identity.ranges, cluster.identity.network_ranges)
-        for peer in found.cluster_peers:
-            found.blocks.update(map(ip_network, listed_addresses(peer, cluster)))
-        for backends in (backends_of(peer, cluster) for peer in found.services):
-            found.blocks.update(map(ip_network, backends.addresses))
-            found.namespaces.update(namespace for namespace, _ in backends.pods)
-            found.pod_keys.update(key for _, pods in backends.pods for key in _keys(pods))
-    return found
+                _add(mentions, tier_rule.peers, tier_rule.ports or ())
+        if mentions.has_other_clusters:
+            mentions.blocks.update(cluster.identity.ranges, cluster.identity.network_ranges)
+        for peer in mentions.cluster_peers:
+            mentions.blocks.update(map(ip_network, listed_addresses(peer, cluster)))
+        for backends in (backends_of(peer, cluster) for peer in mentions.services):
+            mentions.blocks.update(map(ip_network, backends.addresses))
+            mentions.namespaces.update(namespace for namespace, _ in backends.pods)
+            mentions.pod_keys.update(key for _, pods in backends.pods for key in _keys(pods))
+    return mentions
 
 
-def _add(found: Mentions, peers: Iterable[Peer], ports: Iterable[Port | Invalid]) -> None:
+def _add(mentions: Mentions, peers: Iterable[Peer], ports: Iterable[Port | InvalidPart]) -> None:
     for peer in peers:
         match peer:
             case PodPeer(namespaces, pods):
-                found.pod_keys |= _keys(pods)
-                found.namespace_keys |= set() if namespaces is None else _keys(namespaces)
+                mentions.pod_keys |= _keys(pods)
+                mentions.namespace_keys |= set() if namespaces is None else _keys(namespaces)
             case ClusterPeer():
-                found.has_other_clusters = True
-                found.cluster_peers.add(peer)
-                _add(found, [peer.pods], ())
+                mentions.has_other_clusters = True
+                mentions.cluster_peers.add(peer)
+                _add(mentions, [peer.pods], ())
             case BlockPeer(block, excepts):
-                found.blocks |= {block, *excepts}
+                mentions.blocks |= {block, *excepts}
             case NodePeer(nodes):
-                found.has_nodes = True
-                found.node_keys |= _keys(nodes)
+                mentions.has_nodes = True
+                mentions.node_keys |= _keys(nodes)
             case HostPeer():
-                found.has_nodes = found.has_own_node = True
+                mentions.has_nodes = mentions.has_own_node = True
             case ServicePeer():
-                found.services.add(peer)
+                mentions.services.add(peer)
             case DomainPeer(names):
-                found.domains.update(names)
+                mentions.domains.update(names)
             case OutsidePeer(addresses):
-                found.has_nodes = found.has_other_clusters = True
-                _add(found, [addresses], ())
-    found.ranges |= {port for port in ports if isinstance(port, PortRange)}
-    found.names |= {port for port in ports if isinstance(port, NamedPort)}
-    found.icmp_types |= {port.number for port in ports if isinstance(port, IcmpType)}
+                mentions.has_nodes = mentions.has_other_clusters = True
+                _add(mentions, [addresses], ())
+    mentions.ranges |= {port for port in ports if isinstance(port, PortRange)}
+    mentions.names |= {port for port in ports if isinstance(port, NamedPort)}
+    mentions.icmp_types |= {port.number for port in ports if isinstance(port, IcmpType)}
 
 
 def _keys(selector: Selector) -> set[str]:
@@ -166,25 +166,28 @@ def _keys(selector: Selector) -> set[str]:
 # Endpoints
 
 
-def group_ends(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
+def group_endpoints(cluster: ClusterSnapshot, mentions: Mentions, family: int) -> list[EndpointGroup]:
     """Return the groups of pods, nodes (if policies mention any) and CIDR blocks that all policies treat alike.
 
     Each domain name in a policy forms a separate group, which can only be a destination.
     """
-    blocks = _Blocks(found.blocks, family)
+    blocks = _Blocks(mentions.blocks, family)
     return [
-        *_group_pods(cluster, found, family, blocks),
-        *_group_nodes(cluster, found, family, blocks),
-        *blocks.pieces(),
-        *(EndGroup(GroupKind.DOMAINS, (name,), ConnectionEnd(None, domain=name)) for name in sorted(found.domains)),
+        *_group_pods(cluster, mentions, family, blocks),
+        *_group_nodes(cluster, mentions, family, blocks),
+        *blocks.endpoint_groups(),
+        *(
+            EndpointGroup(GroupKind.DOMAINS, (name,), ConnectionEndpoint(None, domain=name))
+            for name in sorted(mentions.domains)
+        ),
     ]
 
 
-def group_resolved(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
+def group_resolved(cluster: ClusterSnapshot, mentions: Mentions, family: int) -> list[EndpointGroup]:
     """Return the IPs learned for the policies' domain names, in groups that all policies treat alike."""
-    blocks = _Blocks(found.blocks, family)
+    blocks = _Blocks(mentions.blocks, family)
     names: dict[IPAddress, list[str]] = {}
-    for name in sorted(found.domains):
+    for name in sorted(mentions.domains):
         for address in cluster.domains.get(name, ()):
             if address.version == family:
                 names.setdefault(address, []).append(name)
@@ -192,76 +195,86 @@ def group_resolved(cluster: Cluster, found: Mentions, family: int) -> list[EndGr
     for address in sorted(names, key=int):
         groups.setdefault((tuple(names[address]), blocks.containing(address)), []).append(address)
     return [
-        EndGroup(
-            GroupKind.ADDRESSES, tuple(str(ip_network(address)) for address in addresses), ConnectionEnd(addresses[0])
+        EndpointGroup(
+            GroupKind.ADDRESSES,
+            tuple(str(ip_network(address)) for address in addresses),
+            ConnectionEndpoint(addresses[0]),
         )
         for addresses in groups.values()
     ]
 
 
-def _group_pods(cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks") -> Iterator[EndGroup]:
-    pod_keys, namespace_keys = sorted(found.pod_keys), sorted(found.namespace_keys)
+def _group_pods(
+    cluster: ClusterSnapshot, mentions: Mentions, family: int, blocks: "_Blocks"
+) -> Iterator[EndpointGroup]:
+    pod_keys = sorted(mentions.pod_keys)
+    namespace_keys = sorted(mentions.namespace_keys)
     nothing: Labels = {}
-    namespaces = {name: _project(one.labels, namespace_keys) for name, one in cluster.namespaces.items()}
+    namespaces = {name: _project(namespace.labels, namespace_keys) for name, namespace in cluster.namespaces.items()}
     groups: dict[object, list[Pod]] = {}
     for pod in cluster.pods.values():
-        end = end_of(pod, family)
+        endpoint = endpoint_of(pod, family)
         key = (
             pod.host_network,
-            pod.node if found.has_own_node else None,
-            pod.namespace if pod.namespace in found.namespaces else None,
+            pod.node if mentions.has_own_node else None,
+            pod.namespace if pod.namespace in mentions.namespaces else None,
             namespaces.get(pod.namespace, _project(nothing, namespace_keys)),
             _project(pod.labels, pod_keys),
-            frozenset((name, *one) for name in found.names for one in resolve(name, pod)) if pod.ports else None,
-            None if end.address is None else blocks.containing(end.address),
+            frozenset((name, *port) for name in mentions.names for port in resolve(name, pod)) if pod.ports else None,
+            None if endpoint.address is None else blocks.containing(endpoint.address),
         )
         groups.setdefault(key, []).append(pod)
     made = [
-        (sorted(str(Key(pod.namespace, pod.name)) for pod in pods), end_of(pods[0], family)) for pods in groups.values()
+        (sorted(str(Key(pod.namespace, pod.name)) for pod in pods), endpoint_of(pods[0], family))
+        for pods in groups.values()
     ]
-    for members, end in sorted(made, key=lambda one: one[0]):
-        yield EndGroup(GroupKind.PODS, tuple(members), end)
+    for members, endpoint in sorted(made, key=lambda group: group[0]):
+        yield EndpointGroup(GroupKind.PODS, tuple(members), endpoint)
 
 
 def _project(labels: Labels, keys: Sequence[str]) -> tuple[str | None, ...]:
     return tuple(labels.get(key) for key in keys)
 
 
-def group_node_addresses(cluster: Cluster, found: Mentions, family: int) -> list[EndGroup]:
+def group_node_addresses(cluster: ClusterSnapshot, mentions: Mentions, family: int) -> list[EndpointGroup]:
     """Return the nodes' IP addresses in groups that all policies treat alike."""
     return [
-        EndGroup(
-            GroupKind.ADDRESSES, tuple(str(ip_network(address)) for _, address in members), ConnectionEnd(members[0][1])
+        EndpointGroup(
+            GroupKind.ADDRESSES,
+            tuple(str(ip_network(address)) for _, address in members),
+            ConnectionEndpoint(members[0][1]),
         )
-        for members in _nodes_alike(cluster, found, family, _Blocks(found.blocks, family))
+        for members in _equivalent_nodes(cluster, mentions, family, _Blocks(mentions.blocks, family))
     ]
 
 
-def _group_nodes(cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks") -> Iterator[EndGroup]:
-    for members in _nodes_alike(cluster, found, family, blocks) if found.has_nodes else ():
+def _group_nodes(
+    cluster: ClusterSnapshot, mentions: Mentions, family: int, blocks: "_Blocks"
+) -> Iterator[EndpointGroup]:
+    for members in _equivalent_nodes(cluster, mentions, family, blocks) if mentions.has_nodes else ():
         names = tuple(
             dict.fromkeys(
                 f"node {node.name}" + ("" if address in node.addresses else f" ({address})")
                 for node, address in members
             )
         )
-        yield EndGroup(GroupKind.NODES, names, ConnectionEnd(members[0][1]))
+        yield EndpointGroup(GroupKind.NODES, names, ConnectionEndpoint(members[0][1]))
 
 
-def _nodes_alike(
-    cluster: Cluster, found: Mentions, family: int, blocks: "_Blocks"
+def _equivalent_nodes(
+    cluster: ClusterSnapshot, mentions: Mentions, family: int, blocks: "_Blocks"
 ) -> Iterable[Sequence[tuple[Node, IPAddress]]]:
     """Return the nodes with their addresses, in groups that all policies treat alike."""
-    keys = sorted(found.node_keys)
+    keys = sorted(mentions.node_keys)
     groups: dict[object, list[tuple[Node, IPAddress]]] = {}
-    for node in sorted(cluster.nodes.values(), key=lambda one: one.name):
+    for node in sorted(cluster.nodes.values(), key=lambda node: node.name):
         for address in node.all_addresses:
             if address.version == family:
                 key = (
                     _project(node.labels, keys),
                     blocks.containing(address),
                     address in node.addresses,
-                    node.name if found.has_own_node else None,
+                    node.name if mentions.has_own_node else None,
                 )
                 groups.setdefault(key, []).append((node, address))
     return groups.values()
@@ -281,7 +294,7 @@ class _Blocks:
         number = int(address)
         return tuple(index for index, (mask, network) in enumerate(self._numbers) if number & mask == network)
 
-    def pieces(self) -> Iterator[EndGroup]:
+    def endpoint_groups(self) -> Iterator[EndpointGroup]:
         """Yield an endpoint group for each CIDR block in `blocks`, unless more specific blocks cover it completely."""
         for index, block in enumerate(self.blocks):
             free = int(block.network_address)
@@ -291,18 +304,18 @@ class _Blocks:
                 free = max(free, int(inner.broadcast_address) + 1)
             if free <= int(block.broadcast_address):
                 name = str(block) if block.prefixlen else "other addresses"
-                yield EndGroup(GroupKind.ADDRESSES, (name,), ConnectionEnd(address_at(self.family, free)))
+                yield EndpointGroup(GroupKind.ADDRESSES, (name,), ConnectionEndpoint(address_at(self.family, free)))
 
 
 # Ports
 
 
-def group_ports(cluster: Cluster, found: Mentions, family: int = 4) -> list[PortGroup]:
+def group_ports(cluster: ClusterSnapshot, mentions: Mentions, family: int = 4) -> list[PortGroup]:
     """Return the port groups of all protocols, and the groups of the ICMP types of an IP family."""
-    named = {one for name in found.names for pod in cluster.pods.values() for one in resolve(name, pod)}
-    groups = [group for protocol in Protocol for group in _of_protocol(protocol, found, named)]
+    named = {port for name in mentions.names for pod in cluster.pods.values() for port in resolve(name, pod)}
+    groups = [group for protocol in Protocol for group in _of_protocol(protocol, mentions, named)]
     first, last = ICMP_TYPES[family]
-    types = sorted(number for number in found.icmp_types if first <= number <= last)
+    types = sorted(number for number in mentions.icmp_types if first <= number <= last)
     gaps = ((low + 1, high - 1) for low, high in pairwise([first - 1, *types, last + 1]) if high - low > 1)
     return [
         *groups,
@@ -311,13 +324,15 @@ def group_ports(cluster: Cluster, found: Mentions, family: int = 4) -> list[Port
     ]
 
 
-def _of_protocol(protocol: Protocol, found: Mentions, named: set[tuple[Protocol, int]]) -> Iterator[PortGroup]:
+def _of_protocol(protocol: Protocol, mentions: Mentions, named: set[tuple[Protocol, int]]) -> Iterator[PortGroup]:
     """Yield the port groups of one protocol.
 
     Each port number that a port name resolves to forms a group of its own, because the same name may resolve to a
     different number in another pod.
     """
-    ranges = sorted({(one.first, one.last) for one in found.ranges if one.protocol is protocol})
+    ranges = sorted(
+        {(port_range.first, port_range.last) for port_range in mentions.ranges if port_range.protocol is protocol}
+    )
     single = {number for transport, number in named if transport is protocol}
     cuts = sorted(
         {
@@ -331,7 +346,10 @@ def _of_protocol(protocol: Protocol, found: Mentions, named: set[tuple[Protocol,
     )
     alike: dict[object, list[tuple[int, int]]] = {}
     for first, following in zip(cuts, [*cuts[1:], MAX_PORT + 1], strict=True):
-        key = (frozenset(one for one in ranges if one[0] <= first <= one[1]), first if first in single else None)
+        key = (
+            frozenset(port_range for port_range in ranges if port_range[0] <= first <= port_range[1]),
+            first if first in single else None,
+        )
         alike.setdefault(key, []).append((first, following - 1))
     for intervals in alike.values():
         yield PortGroup(protocol, tuple(intervals))

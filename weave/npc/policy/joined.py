@@ -15,9 +15,9 @@ from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
-    Cluster,
     ClusterIdentity,
     ClusterPeer,
+    ClusterSnapshot,
     JoinedEndpoint,
     Operator,
     Peer,
@@ -40,12 +40,13 @@ def local_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...
 def may_select_others(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
     """Return whether a rule's multi-cluster selector can match an IP address of another cluster."""
     return bool(identity.name) and not any(
-        one.operator is Operator.DOES_NOT_EXIST or (one.operator is Operator.IN and one.values == {identity.name})
-        for one in peer.clusters.requirements
+        requirement.operator is Operator.DOES_NOT_EXIST
+        or (requirement.operator is Operator.IN and requirement.values == {identity.name})
+        for requirement in peer.clusters.requirements
     )
 
 
-def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress]:
+def listed_addresses(peer: ClusterPeer, cluster: ClusterSnapshot) -> frozenset[IPAddress]:
     """Return the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
 
     A deny rule matches every IP of other clusters except the returned IPs, so it also denies unknown endpoints.
@@ -57,13 +58,13 @@ def listed_addresses(peer: ClusterPeer, cluster: Cluster) -> frozenset[IPAddress
     return frozenset(others - matched if peer.is_denied else matched - others)
 
 
-def why_unresolved(peer: ClusterPeer, cluster: Cluster) -> str:
+def why_unresolved(peer: ClusterPeer, cluster: ClusterSnapshot) -> str:
     """Return why a rule's multi-cluster selector cannot be evaluated, such as unknown labels; empty if it can."""
     if not cluster.identity.name:
         return "the router has no --cluster-name" if peer.clusters.requirements else ""
     if not may_select_others(peer, cluster.identity):
         return ""
-    if any(one.key == SERVICE_ACCOUNT_LABEL for one in peer.pods.pods.requirements):
+    if any(requirement.key == SERVICE_ACCOUNT_LABEL for requirement in peer.pods.pods.requirements):
         return "the service accounts of other clusters are unknown (select pods by their labels)"
     selected = [endpoint for endpoint in cluster.joined_endpoints if _selects_cluster(peer, endpoint.cluster)]
     undecided = next((endpoint for endpoint in selected if _evaluate(peer, endpoint) is None), None)
@@ -103,7 +104,9 @@ def _evaluate(peer: ClusterPeer, endpoint: JoinedEndpoint) -> bool | None:
         return False
     if LABELS_UNKNOWN in endpoint.labels:
         return None
-    results = {None if labels is None else fulfils(one, labels) for one, labels in _conditions(peer, endpoint)}
+    results = {
+        None if labels is None else fulfils(requirement, labels) for requirement, labels in _conditions(peer, endpoint)
+    }
     if False in results:
         return False
     return None if None in results else True
@@ -117,7 +120,10 @@ def _conditions(peer: ClusterPeer, endpoint: JoinedEndpoint) -> Iterator[tuple[R
     assert peer.pods.namespaces is not None, "the parser sets the policy's namespace"
     known = PodLabels(endpoint.labels) if pod_of(endpoint.labels) is None else endpoint.kubernetes_labels
     name = {NAMESPACE_NAME: namespaced(endpoint.labels, "")[0]}
-    for one in peer.pods.namespaces.requirements:
-        yield one, name if one.key == NAMESPACE_NAME else known.namespace
-    for one in peer.pods.pods.requirements:
-        yield one, None if one.key == SERVICE_ACCOUNT_LABEL else known.pod  # a pod can set this label on itself
+    for requirement in peer.pods.namespaces.requirements:
+        yield requirement, name if requirement.key == NAMESPACE_NAME else known.namespace
+    for requirement in peer.pods.pods.requirements:
+        yield (
+            requirement,
+            None if requirement.key == SERVICE_ACCOUNT_LABEL else known.pod,
+        )  # a pod can set this label on itself

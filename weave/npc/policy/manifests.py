@@ -20,8 +20,8 @@ from weave.npc.policy.cluster_policies import (
 )
 from weave.npc.policy.fields import Fields, ManifestError, fields, items, plain_name, quoted, safe_name, text
 from weave.npc.policy.model import (
-    Cluster,
     ClusterPolicy,
+    ClusterSnapshot,
     CombinedPolicy,
     EndpointSlice,
     Key,
@@ -83,9 +83,9 @@ def _cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | Combined
     if "spec" in read or not listed:
         listed = {"spec": read.get("spec"), **listed}
     parts: list[NetworkPolicy | ClusterPolicy] = []
-    for number, (where, spec) in enumerate(listed.items(), 1):
-        found = parse_cilium_policy(namespace, name if number == 1 else f"{name}:{number}", spec, where)
-        parts += found.parts if isinstance(found, CombinedPolicy) else [found]
+    for number, (field_path, spec) in enumerate(listed.items(), 1):
+        policy = parse_cilium_policy(namespace, name if number == 1 else f"{name}:{number}", spec, field_path)
+        parts += policy.parts if isinstance(policy, CombinedPolicy) else [policy]
     parts[0] = replace(parts[0], problems=(*no_name, *parts[0].problems))
     return parts[0] if len(parts) == 1 else CombinedPolicy(tuple(parts))
 
@@ -155,7 +155,8 @@ def reader_of(manifest: Fields) -> Reader | None:
     Raise `ManifestError` for an object that may be a mistyped policy or pod, because ignoring a policy would allow
     traffic that it denies.
     """
-    version, kind = manifest.get("apiVersion"), manifest.get("kind")
+    version = manifest.get("apiVersion")
+    kind = manifest.get("kind")
     if isinstance(version, str) and isinstance(kind, str) and (version, kind) in READERS:
         return READERS[version, kind]
     if could_be_policy(manifest) or _is_mistyped(version, kind, manifest):
@@ -165,11 +166,12 @@ def reader_of(manifest: Fields) -> Reader | None:
 
 def could_be_policy(manifest: Fields) -> bool:
     """Return whether an object may be intended as a network policy, regardless of its declared kind."""
-    kind, version = _plain(manifest.get("kind")), str(manifest.get("apiVersion") or "").casefold()
+    kind = _normalised_kind(manifest.get("kind"))
+    version = str(manifest.get("apiVersion") or "").casefold()
     if kind.endswith("networkpolicy") or kind in ("egressfirewall", "networkpolicyset"):
         return True
     if version.partition("/")[0].strip() in _POLICY_GROUPS:
-        return kind not in map(_plain, _BESIDE_POLICIES)
+        return kind not in map(_normalised_kind, _BESIDE_POLICIES)
     spec = manifest.get("spec")
     inner = spec.keys() if isinstance(spec, Mapping) else frozenset()
     if not kind:
@@ -182,7 +184,10 @@ def _is_mistyped(version: object, kind: object, manifest: Fields) -> bool:
     if not kind:
         return isinstance(version, str) and isinstance(manifest.get("metadata"), Mapping)
     group = version.partition("/")[0] if isinstance(version, str) and "/" in version else ""
-    return any(_plain(known) == _plain(kind) and group in ("", own.rpartition("/")[0]) for own, known in READERS)
+    return any(
+        _normalised_kind(known) == _normalised_kind(kind) and group in ("", own.rpartition("/")[0])
+        for own, known in READERS
+    )
 
 
 def _unsupported_message(version: object, kind: object) -> str:
@@ -193,7 +198,7 @@ def _unsupported_message(version: object, kind: object) -> str:
             f"weave-npc does not enforce {kind} of {product}; write it as NetworkPolicy or "
             "ClusterNetworkPolicy, or move its file elsewhere"
         )
-    alike = [known for known in READERS if kind and _plain(known[1]) == _plain(kind)]
+    alike = [known for known in READERS if kind and _normalised_kind(known[1]) == _normalised_kind(kind)]
     if not kind:
         return "kind is missing; for a policy write kind: NetworkPolicy and apiVersion: networking.k8s.io/v1"
     own, known = next(iter(alike), ("networking.k8s.io/v1", "NetworkPolicy"))
@@ -205,7 +210,7 @@ def _unsupported_message(version: object, kind: object) -> str:
     )
 
 
-def _plain(kind: object) -> str:
+def _normalised_kind(kind: object) -> str:
     """Normalise a kind to singular lower-case letters, so that common typos compare equal."""
     written = unicodedata.normalize("NFKC", text(kind, "kind")) if isinstance(kind, str) and kind.isprintable() else ""
     letters = "".join(filter(str.isalnum, written.casefold()))
@@ -215,21 +220,37 @@ def _plain(kind: object) -> str:
 # Building a cluster
 
 
-def gather(manifests: Sequence[Manifest]) -> Cluster:
-    """Build a `Cluster` from these objects. If two objects have the same name, the later object wins."""
-    manifests = [part for one in manifests for part in (one.parts if isinstance(one, CombinedPolicy) else (one,))]
-    return Cluster(
-        pods={Key(one.namespace, one.name): one for one in manifests if isinstance(one, Pod)},
-        namespaces={one.name: one for one in manifests if isinstance(one, Namespace)},
-        nodes={one.name: one for one in manifests if isinstance(one, Node)},
-        policies={Key(one.namespace, one.name): one for one in manifests if isinstance(one, NetworkPolicy)},
-        cluster_policies={one.name: one for one in manifests if isinstance(one, ClusterPolicy)},
-        services={Key(one.namespace, one.name): one for one in manifests if isinstance(one, PolicyService)},
-        endpoint_slices={Key(one.namespace, one.name): one for one in manifests if isinstance(one, EndpointSlice)},
+def gather(manifests: Sequence[Manifest]) -> ClusterSnapshot:
+    """Build a `ClusterSnapshot` from these objects. If two objects have the same name, the later object wins."""
+    manifests = [
+        part
+        for manifest in manifests
+        for part in (manifest.parts if isinstance(manifest, CombinedPolicy) else (manifest,))
+    ]
+    return ClusterSnapshot(
+        pods={Key(manifest.namespace, manifest.name): manifest for manifest in manifests if isinstance(manifest, Pod)},
+        namespaces={manifest.name: manifest for manifest in manifests if isinstance(manifest, Namespace)},
+        nodes={manifest.name: manifest for manifest in manifests if isinstance(manifest, Node)},
+        policies={
+            Key(manifest.namespace, manifest.name): manifest
+            for manifest in manifests
+            if isinstance(manifest, NetworkPolicy)
+        },
+        cluster_policies={manifest.name: manifest for manifest in manifests if isinstance(manifest, ClusterPolicy)},
+        services={
+            Key(manifest.namespace, manifest.name): manifest
+            for manifest in manifests
+            if isinstance(manifest, PolicyService)
+        },
+        endpoint_slices={
+            Key(manifest.namespace, manifest.name): manifest
+            for manifest in manifests
+            if isinstance(manifest, EndpointSlice)
+        },
     )
 
 
-def with_implied_namespaces(cluster: Cluster) -> Cluster:
+def with_implied_namespaces(cluster: ClusterSnapshot) -> ClusterSnapshot:
     """Return the cluster with a Namespace added for each undeclared namespace of a pod, service or policy."""
     implied = {key.namespace for part in (cluster.pods, cluster.policies, cluster.services) for key in part}
     missing = sorted(implied - cluster.namespaces.keys())

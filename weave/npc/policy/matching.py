@@ -11,14 +11,14 @@ from weave.npc.policy.model import (
     ECHO_REQUEST,
     AnyPort,
     BlockPeer,
-    Cluster,
     ClusterPeer,
     ClusterPolicy,
+    ClusterSnapshot,
     Direction,
     DomainPeer,
     HostPeer,
     IcmpType,
-    Invalid,
+    InvalidPart,
     Labels,
     NamedPort,
     Namespace,
@@ -43,7 +43,7 @@ from weave.npc.policy.services import ServiceBackends, backends_of
 
 
 @dataclass(frozen=True, slots=True)
-class ConnectionEnd:
+class ConnectionEndpoint:
     """A connection endpoint: a pod with one of its addresses, or a non-pod address."""
 
     address: IPAddress | None
@@ -57,8 +57,8 @@ class ConnectionEnd:
 class PodConnection:
     """The input of policy evaluation: the first packet of a connection, after service DNAT."""
 
-    source: ConnectionEnd
-    destination: ConnectionEnd
+    source: ConnectionEndpoint
+    destination: ConnectionEndpoint
     protocol: Protocol | None = None
     """None for ICMP."""
     port: int = 0
@@ -74,7 +74,7 @@ _NOTHING: Labels = {}
 class Policies:
     """An immutable cluster, with cached lookups of the policies that select each pod."""
 
-    cluster: Cluster
+    cluster: ClusterSnapshot
     _governing: dict[tuple[str, str, bool], Sequence[NetworkPolicy]] = field(default_factory=dict, init=False)
     """The NetworkPolicies of each pod, keyed by (namespace, pod name, is ingress), which is fast to hash."""
     _tiers: dict[tuple[str, str, bool, bool], Sequence[ClusterPolicy]] = field(default_factory=dict, init=False)
@@ -86,32 +86,32 @@ class Policies:
 
     @cached_property
     def _by_namespace(self) -> Mapping[str, Sequence[NetworkPolicy]]:
-        found: dict[str, list[NetworkPolicy]] = {}
-        for policy in sorted(self.cluster.policies.values(), key=lambda one: one.name):
-            found.setdefault(policy.namespace, []).append(policy)
-        return found
+        by_namespace: dict[str, list[NetworkPolicy]] = {}
+        for policy in sorted(self.cluster.policies.values(), key=lambda policy: policy.name):
+            by_namespace.setdefault(policy.namespace, []).append(policy)
+        return by_namespace
 
     @cached_property
     def _in_order(self) -> Mapping[Tier, Sequence[ClusterPolicy]]:
-        ordered = sorted(self.cluster.cluster_policies.values(), key=lambda one: (one.priority, one.name))
+        ordered = sorted(self.cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
         return {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
     @cached_property
     def _by_address(self) -> Mapping[IPAddress, Pod]:
         return {
             address: pod
-            for _, pod in sorted(self.cluster.pods.items(), key=lambda one: str(one[0]))
+            for _, pod in sorted(self.cluster.pods.items(), key=lambda entry: str(entry[0]))
             for address in pod.addresses
             if not pod.host_network
         }
 
     @cached_property
     def _nodes_by_address(self) -> Mapping[IPAddress | None, Sequence[Node]]:
-        found: dict[IPAddress | None, list[Node]] = {}
+        by_address: dict[IPAddress | None, list[Node]] = {}
         for node in self.cluster.nodes.values():
             for address in node.all_addresses:
-                found.setdefault(address, []).append(node)
-        return found
+                by_address.setdefault(address, []).append(node)
+        return by_address
 
     def nodes_at(self, address: IPAddress | None) -> Sequence[Node]:
         """Return the nodes that have this address. Several nodes may have the same address, such as that of docker0."""
@@ -132,16 +132,16 @@ class Policies:
             self._listed[peer] = listed_addresses(peer, self.cluster)
         return self._listed[peer]
 
-    def end(self, address: IPAddress) -> ConnectionEnd:
+    def endpoint(self, address: IPAddress) -> ConnectionEndpoint:
         """Return the connection endpoint for an IP address, with the pod that owns the address, if any."""
-        return ConnectionEnd(address, self._by_address.get(address))
+        return ConnectionEndpoint(address, self._by_address.get(address))
 
     def namespace_labels(self, pod: Pod) -> Labels:
         """Return the labels of a pod's namespace; empty if the namespace is unknown."""
         namespace: Namespace | None = self.cluster.namespaces.get(pod.namespace)
         return namespace.labels if namespace else _NOTHING
 
-    def governing(self, pod: Pod, direction: Direction) -> Sequence[NetworkPolicy]:
+    def selecting_policies(self, pod: Pod, direction: Direction) -> Sequence[NetworkPolicy]:
         """Return the NetworkPolicies that select a pod and apply to this direction, sorted by name."""
         key = pod.namespace, pod.name, direction is Direction.INGRESS
         if key not in self._governing:
@@ -158,15 +158,15 @@ class Policies:
             return ()
         key = pod.namespace, pod.name, direction is Direction.INGRESS, tier is Tier.ADMIN
         if key not in self._tiers:
-            place = pod.namespace, tier is Tier.ADMIN
-            if place not in self._tiers_by_namespace:
+            rule_path = pod.namespace, tier is Tier.ADMIN
+            if rule_path not in self._tiers_by_namespace:
                 labels = self.namespace_labels(pod)
-                self._tiers_by_namespace[place] = [
+                self._tiers_by_namespace[rule_path] = [
                     policy for policy in self._in_order[tier] if selects(policy.namespaces, labels)
                 ]
             self._tiers[key] = [
                 policy
-                for policy in self._tiers_by_namespace[place]
+                for policy in self._tiers_by_namespace[rule_path]
                 if tier_rules_of(policy, direction) and selects(policy.pods, pod.labels)
             ]
         return self._tiers[key]
@@ -186,62 +186,73 @@ def tier_rules_of(policy: ClusterPolicy, direction: Direction) -> Sequence[TierR
 
 
 def matches_peer(
-    policies: Policies, peer: Peer, end: ConnectionEnd, *, own_namespace: str | None, own_node: str | None = None
+    policies: Policies,
+    peer: Peer,
+    endpoint: ConnectionEndpoint,
+    *,
+    own_namespace: str | None,
+    own_node: str | None = None,
 ) -> bool:
     """Return whether a rule's peer matches an endpoint. `own_node` is the node of the policy's subject pod."""
     match peer:
         case PodPeer():
-            return end.pod is not None and _is_among(policies, peer, end.pod, own_namespace)
+            return endpoint.pod is not None and _is_among(policies, peer, endpoint.pod, own_namespace)
         case ClusterPeer():
-            return _is_in_clusters(policies, peer, end)
+            return _is_in_clusters(policies, peer, endpoint)
         case BlockPeer():
-            if end.domain:
+            if endpoint.domain:
                 return peer.block.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
-            return end.address is not None and in_block(peer, end.address)
+            return endpoint.address is not None and in_block(peer, endpoint.address)
         case NodePeer():
-            return any(selects(peer.nodes, node.labels) for node in policies.nodes_at(end.address))
+            return any(selects(peer.nodes, node.labels) for node in policies.nodes_at(endpoint.address))
         case HostPeer(is_local):
-            nodes = policies.nodes_at(end.address)
+            nodes = policies.nodes_at(endpoint.address)
             return bool(nodes) and is_local == any(node.name == own_node for node in nodes)
         case ServicePeer():
-            return _is_backend(policies, policies.backends(peer), end)
+            return _is_backend(policies, policies.backends(peer), endpoint)
         case DomainPeer(names):
-            if end.domain:
-                return any(matches_domain(name, end.domain) for name in names)
-            return any(end.address in policies.cluster.domains.get(name, ()) for name in names)
+            if endpoint.domain:
+                return any(matches_domain(name, endpoint.domain) for name in names)
+            return any(endpoint.address in policies.cluster.domains.get(name, ()) for name in names)
         case OutsidePeer(addresses):
             is_node = any(
-                not peer.matches_mesh_addresses or end.address in node.addresses
-                for node in policies.nodes_at(end.address)
+                not peer.matches_mesh_addresses or endpoint.address in node.addresses
+                for node in policies.nodes_at(endpoint.address)
             )
-            is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, end))
-            return end.pod is None and not is_excluded and matches_peer(policies, addresses, end, own_namespace=None)
-        case Invalid():
+            is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, endpoint))
+            return (
+                endpoint.pod is None
+                and not is_excluded
+                and matches_peer(policies, addresses, endpoint, own_namespace=None)
+            )
+        case InvalidPart():
             return False
 
 
-def _is_in_clusters(policies: Policies, peer: ClusterPeer, end: ConnectionEnd) -> bool:
+def _is_in_clusters(policies: Policies, peer: ClusterPeer, endpoint: ConnectionEndpoint) -> bool:
     identity = policies.cluster.identity
-    if any(matches_peer(policies, one, end, own_namespace=None) for one in local_peers(peer, identity)):
+    if any(
+        matches_peer(policies, local_peer, endpoint, own_namespace=None) for local_peer in local_peers(peer, identity)
+    ):
         return True
     return (
         may_select_others(peer, identity)
-        and is_in_other_cluster(policies, end)
-        and (end.address in policies.listed(peer)) != peer.is_denied
+        and is_in_other_cluster(policies, endpoint)
+        and (endpoint.address in policies.listed(peer)) != peer.is_denied
     )
 
 
-def is_in_other_cluster(policies: Policies, end: ConnectionEnd) -> bool:
+def is_in_other_cluster(policies: Policies, endpoint: ConnectionEndpoint) -> bool:
     """Return whether an endpoint's address is in the part of `--network-range` that is reserved for other clusters."""
-    return end.address is not None and any(
-        in_block(block, end.address) for block in policies.cluster.identity.other_ranges
+    return endpoint.address is not None and any(
+        in_block(block, endpoint.address) for block in policies.cluster.identity.other_ranges
     )
 
 
-def _is_backend(policies: Policies, backends: ServiceBackends, end: ConnectionEnd) -> bool:
-    return end.address in backends.addresses or (
-        end.pod is not None
-        and any(_is_among(policies, PodPeer(None, pods), end.pod, namespace) for namespace, pods in backends.pods)
+def _is_backend(policies: Policies, backends: ServiceBackends, endpoint: ConnectionEndpoint) -> bool:
+    return endpoint.address in backends.addresses or (
+        endpoint.pod is not None
+        and any(_is_among(policies, PodPeer(None, pods), endpoint.pod, namespace) for namespace, pods in backends.pods)
     )
 
 
@@ -258,12 +269,12 @@ def in_block(peer: BlockPeer, address: IPAddress) -> bool:
     return address in peer.block and not any(address in inner for inner in peer.excepts)
 
 
-def matches_ports(ports: Iterable[Port | Invalid] | None, connection: PodConnection) -> bool:
+def matches_ports(ports: Iterable[Port | InvalidPart] | None, connection: PodConnection) -> bool:
     """Return whether a connection goes to one of these ports."""
     return ports is None or any(_matches_port(port, connection) for port in ports)
 
 
-def _matches_port(port: Port | Invalid, connection: PodConnection) -> bool:
+def _matches_port(port: Port | InvalidPart, connection: PodConnection) -> bool:
     match port:
         case AnyPort():
             return connection.protocol is port.protocol
@@ -277,8 +288,8 @@ def _matches_port(port: Port | Invalid, connection: PodConnection) -> bool:
         case NamedPort():
             pod = connection.destination.pod
             selected = (connection.protocol, connection.port)
-            return pod is not None and any(selected == found for found in resolve(port, pod))
-        case Invalid():
+            return pod is not None and any(selected == resolved for resolved in resolve(port, pod))
+        case InvalidPart():
             return False
 
 
@@ -320,6 +331,6 @@ def ports_with_requests(policies: Iterable[NetworkPolicy], pod: Pod, direction: 
 # Pods as connection endpoints
 
 
-def end_of(pod: Pod, family: int) -> ConnectionEnd:
+def endpoint_of(pod: Pod, family: int) -> ConnectionEndpoint:
     """Return a pod as a connection endpoint, with the pod's address in the given IP family."""
-    return ConnectionEnd(next((address for address in pod.addresses if address.version == family), None), pod)
+    return ConnectionEndpoint(next((address for address in pod.addresses if address.version == family), None), pod)

@@ -10,17 +10,16 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from weave.npc.policy.groups import EndGroup, GroupKind, PortGroup, mentions_of
-from weave.npc.policy.matching import ConnectionEnd, Policies, matches_peer, resolve, rules_of, tier_rules_of
+from weave.npc.policy.groups import EndpointGroup, GroupKind, PortGroup, mentions_of
+from weave.npc.policy.matching import ConnectionEndpoint, Policies, matches_peer, resolve, rules_of, tier_rules_of
 from weave.npc.policy.model import (
-    Action,
     AnyPort,
-    Cluster,
+    ClusterSnapshot,
     ContentPattern,
     Direction,
     HostPeer,
     IcmpType,
-    Invalid,
+    InvalidPart,
     NamedPort,
     NetworkPolicy,
     Peer,
@@ -33,6 +32,7 @@ from weave.npc.policy.model import (
     Requirement,
     Selector,
     Tier,
+    TierAction,
     TierRule,
 )
 from weave.npc.policy.selectors import fulfils
@@ -49,7 +49,7 @@ class Matrix:
     """
 
     policies: Policies
-    groups: Sequence[EndGroup]
+    groups: Sequence[EndpointGroup]
     ports: Sequence[PortGroup]
     _peers: dict[object, Bits] = field(default_factory=dict, init=False)
     """A cache of the groups that match each peer and selector requirement."""
@@ -68,7 +68,8 @@ class Matrix:
         The groups are a bit set. Each rule is (policy name, request pattern, peer groups to which the pattern applies).
         Call this only if a NetworkPolicy selects the pod group in this direction.
         """
-        pod, ports = self.groups[index].end.pod, PortGroup(Protocol.TCP, ((port, port),))
+        pod = self.groups[index].endpoint.pod
+        ports = PortGroup(Protocol.TCP, ((port, port),))
         assert pod is not None
         admin = [
             rule
@@ -76,15 +77,15 @@ class Matrix:
             for rule in tier_rules_of(policy, direction)
         ]
         _, candidates = self._tier(index, ports, direction, admin, self._all)
-        found = []
-        for policy in self.policies.governing(pod, direction):
+        filters = []
+        for policy in self.policies.selecting_policies(pod, direction):
             for rule in rules_of(policy, direction) or ():
-                matched = self._matched(rule, index) & self._over(rule.ports, index, ports, direction)
+                matched = self._matched(rule, index) & self._matching_ports(rule.ports, index, ports, direction)
                 if rule.requests is None:
                     candidates &= ~matched
                 else:
-                    found += [(f"{policy.namespace}/{policy.name}", pattern, matched) for pattern in rule.requests]
-        return candidates, [(name, pattern, matched & candidates) for name, pattern, matched in found]
+                    filters += [(f"{policy.namespace}/{policy.name}", pattern, matched) for pattern in rule.requests]
+        return candidates, [(name, pattern, matched & candidates) for name, pattern, matched in filters]
 
     @cached_property
     def _all(self) -> Bits:
@@ -97,29 +98,31 @@ class Matrix:
     def _reachable(self, ports: PortGroup) -> Sequence[Bits]:
         admitting: dict[Bits, Bits] = {}
         for index in range(len(self.groups)):
-            sources = self._side(index, ports, Direction.INGRESS)
+            sources = self._allowed_peers(index, ports, Direction.INGRESS)
             admitting[sources] = admitting.get(sources, 0) | 1 << index
         entered = [0] * len(self.groups)
         for sources, destinations in admitting.items():
             for index in members(sources):
                 entered[index] |= destinations
-        return [self._side(index, ports, Direction.EGRESS) & entered[index] for index in range(len(self.groups))]
+        return [
+            self._allowed_peers(index, ports, Direction.EGRESS) & entered[index] for index in range(len(self.groups))
+        ]
 
-    def _side(self, index: int, ports: PortGroup, direction: Direction) -> Bits:
+    def _allowed_peers(self, index: int, ports: PortGroup, direction: Direction) -> Bits:
         """Return the peer groups that an endpoint group's policies allow in one direction."""
-        pod = self.groups[index].end.pod
+        pod = self.groups[index].endpoint.pod
         if pod is None or pod.host_network:
             return self._all
         admin = self.policies.tier(pod, direction, Tier.ADMIN)
-        own = self.policies.governing(pod, direction)
+        own = self.policies.selecting_policies(pod, direction)
         base = () if own else self.policies.tier(pod, direction, Tier.BASELINE)
         # For ingress, named ports resolve on the pod itself, so pods with different names need separate entries.
         names = frozenset(pod.ports) if direction is Direction.INGRESS else None
         node = pod.node if self._has_own_node else None
-        key = (ports, direction, names, node, *(id(one) for one in (*admin, *own, *base)))
+        key = (ports, direction, names, node, *(id(rule) for rule in (*admin, *own, *base)))
         if key not in self._opened:
             admin_rules, base_rules = (
-                [rule for one in tier for rule in tier_rules_of(one, direction)] for tier in (admin, base)
+                [rule for policy in tier for rule in tier_rules_of(policy, direction)] for tier in (admin, base)
             )
             self._opened[key] = self._evaluate(index, ports, direction, admin_rules, own, base_rules)
         return self._opened[key]
@@ -130,12 +133,12 @@ class Matrix:
         ports: PortGroup,
         direction: Direction,
         admin: Iterable[TierRule],
-        own: Sequence[NetworkPolicy],
+        network_policies: Sequence[NetworkPolicy],
         base: Iterable[TierRule],
     ) -> Bits:
         accepted, remaining = self._tier(index, ports, direction, admin, self._all)
-        if own:
-            return accepted | remaining & self._opens(index, ports, direction, own)
+        if network_policies:
+            return accepted | remaining & self._opens(index, ports, direction, network_policies)
         also, left = self._tier(index, ports, direction, base, remaining)
         return accepted | also | left
 
@@ -143,31 +146,35 @@ class Matrix:
         self, index: int, ports: PortGroup, direction: Direction, rules: Iterable[TierRule], candidates: Bits
     ) -> tuple[Bits, Bits]:
         """Return the peer groups that a policy tier accepts, and the groups that it passes to the next stage."""
-        accepted, passed, undecided = 0, 0, candidates
+        accepted = 0
+        passed = 0
+        undecided = candidates
         for rule in rules:
-            is_invalid = any(isinstance(part, Invalid) for part in (*rule.peers, *(rule.ports or ())))
-            if is_invalid and rule.action is Action.ACCEPT:
+            is_invalid = any(isinstance(part, InvalidPart) for part in (*rule.peers, *(rule.ports or ())))
+            if is_invalid and rule.action is TierAction.ACCEPT:
                 continue
             matched = undecided
             if not is_invalid:
-                matched &= self._matched(rule, index) & self._over(rule.ports, index, ports, direction)
+                matched &= self._matched(rule, index) & self._matching_ports(rule.ports, index, ports, direction)
             undecided &= ~matched
-            if rule.action is Action.ACCEPT:
+            if rule.action is TierAction.ACCEPT:
                 accepted |= matched
-            elif rule.action is Action.PASS and not is_invalid:
+            elif rule.action is TierAction.PASS and not is_invalid:
                 passed |= matched
         return accepted, passed | undecided
 
-    def _opens(self, index: int, ports: PortGroup, direction: Direction, own: Sequence[NetworkPolicy]) -> Bits:
+    def _opens(
+        self, index: int, ports: PortGroup, direction: Direction, network_policies: Sequence[NetworkPolicy]
+    ) -> Bits:
         opened = 0
-        for policy in own:
+        for policy in network_policies:
             for rule in rules_of(policy, direction) or ():
-                opened |= self._matched(rule, index) & self._over(rule.ports, index, ports, direction)
+                opened |= self._matched(rule, index) & self._matching_ports(rule.ports, index, ports, direction)
         return opened
 
     def _matched(self, rule: PolicyRule | TierRule, index: int) -> Bits:
         """Return the bit set of the endpoint groups that a rule's peers match, when applied to pod group `index`."""
-        pod = self.groups[index].end.pod
+        pod = self.groups[index].endpoint.pod
         assert pod is not None
         if rule.peers is None:
             return self._all
@@ -186,26 +193,27 @@ class Matrix:
             return spaces & self._selected(peer.pods, of_namespaces=False)
         node = subject.node if isinstance(peer, HostPeer) else None
         if (peer, node) not in self._peers:
-            self._peers[peer, node] = self._where(
-                lambda end: matches_peer(self.policies, peer, end, own_namespace=None, own_node=node)
+            self._peers[peer, node] = self._groups_where(
+                lambda endpoint: matches_peer(self.policies, peer, endpoint, own_namespace=None, own_node=node)
             )
         return self._peers[peer, node]
 
     def _selected(self, selector: Selector, *, of_namespaces: bool) -> Bits:
         """Return the pod groups that match a selector, by pod labels or by namespace labels."""
-        found = self._pods
+        selected = self._pods
         for requirement in selector.requirements:
-            found &= self._fulfilling(requirement, of_namespaces=of_namespaces)
-        return found
+            selected &= self._fulfilling(requirement, of_namespaces=of_namespaces)
+        return selected
 
     def _fulfilling(self, requirement: Requirement, *, of_namespaces: bool) -> Bits:
         key = (requirement, of_namespaces)
         if key not in self._peers:
-            self._peers[key] = self._where(
-                lambda end: (
-                    end.pod is not None
+            self._peers[key] = self._groups_where(
+                lambda endpoint: (
+                    endpoint.pod is not None
                     and fulfils(
-                        requirement, self.policies.namespace_labels(end.pod) if of_namespaces else end.pod.labels
+                        requirement,
+                        self.policies.namespace_labels(endpoint.pod) if of_namespaces else endpoint.pod.labels,
                     )
                 )
             )
@@ -214,19 +222,21 @@ class Matrix:
     def _in_namespace(self, name: str | None) -> Bits:
         key = ("namespace", name)
         if key not in self._peers:
-            self._peers[key] = self._where(lambda end: end.pod is not None and end.pod.namespace == name)
+            self._peers[key] = self._groups_where(
+                lambda endpoint: endpoint.pod is not None and endpoint.pod.namespace == name
+            )
         return self._peers[key]
 
     @cached_property
     def _pods(self) -> Bits:
         """Return the bit set of all pod groups except host-network pods, which pod selectors never match."""
-        return self._where(lambda end: end.pod is not None and not end.pod.host_network)
+        return self._groups_where(lambda endpoint: endpoint.pod is not None and not endpoint.pod.host_network)
 
-    def _where(self, is_meant: Callable[[ConnectionEnd], bool]) -> Bits:
-        return sum(1 << index for index, group in enumerate(self.groups) if is_meant(group.end))
+    def _groups_where(self, predicate: Callable[[ConnectionEndpoint], bool]) -> Bits:
+        return sum(1 << index for index, group in enumerate(self.groups) if predicate(group.endpoint))
 
-    def _over(
-        self, selected: Sequence[Port | Invalid] | None, index: int, ports: PortGroup, direction: Direction
+    def _matching_ports(
+        self, selected: Sequence[Port | InvalidPart] | None, index: int, ports: PortGroup, direction: Direction
     ) -> Bits:
         """Return the bit set of the peer groups for which a rule's ports, `selected`, match the port group `ports`.
 
@@ -235,27 +245,29 @@ class Matrix:
         """
         if selected is None:
             return self._all
-        found = 0
+        matched = 0
         for port in selected:
             match port:
                 case AnyPort(protocol):
-                    found |= self._all if ports.protocol is protocol else 0
+                    matched |= self._all if ports.protocol is protocol else 0
                 case PortRange(protocol, first, last):
-                    found |= self._all if ports.protocol is protocol and first <= ports.ranges[0][0] <= last else 0
+                    matched |= self._all if ports.protocol is protocol and first <= ports.ranges[0][0] <= last else 0
                 case IcmpType(number):
-                    found |= self._all if ports == PortGroup(None, ((number, number),)) else 0
+                    matched |= self._all if ports == PortGroup(None, ((number, number),)) else 0
                 case NamedPort() if direction is Direction.INGRESS:
-                    found |= self._all if 1 << index & self._naming(port, ports) else 0
+                    matched |= self._all if 1 << index & self._with_named_port(port, ports) else 0
                 case NamedPort():
-                    found |= self._naming(port, ports)
-        return found
+                    matched |= self._with_named_port(port, ports)
+        return matched
 
-    def _naming(self, name: NamedPort, ports: PortGroup) -> Bits:
+    def _with_named_port(self, name: NamedPort, ports: PortGroup) -> Bits:
         """Return the pod groups in which the named port resolves to a port in `ports`."""
         key = (name, ports)
         if key not in self._peers:
             selected = None if ports.protocol is None else (ports.protocol, ports.ranges[0][0])
-            self._peers[key] = self._where(lambda end: end.pod is not None and selected in list(resolve(name, end.pod)))
+            self._peers[key] = self._groups_where(
+                lambda endpoint: endpoint.pod is not None and selected in list(resolve(name, endpoint.pod))
+            )
         return self._peers[key]
 
 
@@ -267,7 +279,7 @@ def members(bits: Bits) -> Iterable[int]:
         bits ^= lowest
 
 
-def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
+def reported_destinations(groups: Sequence[EndpointGroup], index: int) -> Bits:
     """Return the bit set of the destination groups that the reachability table shows for the source group `index`.
 
     The table omits traffic from a pod to itself, from nodes or domain names, and between two groups without pods.
@@ -281,6 +293,6 @@ def reported_destinations(groups: Sequence[EndGroup], index: int) -> Bits:
     return sum(1 << column for column, group in enumerate(groups) if group.kind is GroupKind.PODS)
 
 
-def same_ends(one: Cluster, policies: Cluster) -> Cluster:
-    """Return a cluster with the policies of the cluster `policies`, and all other objects of the cluster `one`."""
-    return replace(one, policies=policies.policies, cluster_policies=policies.cluster_policies)
+def same_endpoints(cluster: ClusterSnapshot, policies: ClusterSnapshot) -> ClusterSnapshot:
+    """Return a cluster with the policies of the cluster `policies`, and all other objects of the cluster `cluster`."""
+    return replace(cluster, policies=policies.policies, cluster_policies=policies.cluster_policies)

@@ -1,7 +1,7 @@
 """The data model of network policy: pods, namespaces, nodes and policies as immutable values.
 
 The sources (the Kubernetes API, or a directory of manifests) build these values, and the evaluator and the compiler
-read them. All input is validated first. An invalid or unsupported part becomes `Invalid`, which fails closed: it
+read them. All input is validated first. An invalid or unsupported part becomes `InvalidPart`, which fails closed: it
 matches nothing in an allow rule and everything in a deny rule.
 
 Semantics: `networking.k8s.io/v1` NetworkPolicy, and ClusterNetworkPolicy of `policy.networking.k8s.io/v1alpha2`.
@@ -122,7 +122,7 @@ class Node:
 
 
 @dataclass(frozen=True, slots=True)
-class ServicePort:
+class PolicyServicePort:
     """A service port and its target port."""
 
     protocol: Protocol
@@ -140,7 +140,7 @@ class PolicyService:
     selector: Labels
     """Empty if the service has no selector."""
     addresses: tuple[IPAddress, ...]
-    ports: tuple[ServicePort, ...]
+    ports: tuple[PolicyServicePort, ...]
     labels: Labels = field(default_factory=dict)
 
 
@@ -265,7 +265,7 @@ class OutsidePeer:
 
 
 @dataclass(frozen=True, slots=True)
-class Invalid:
+class InvalidPart:
     """An invalid or unsupported part of a policy, which fails closed.
 
     As a peer or port of an allow rule, it matches nothing. In a tier, an Accept rule with an invalid part matches
@@ -275,7 +275,7 @@ class Invalid:
     reason: str
 
 
-Peer = PodPeer | ClusterPeer | BlockPeer | NodePeer | HostPeer | ServicePeer | DomainPeer | OutsidePeer | Invalid
+Peer = PodPeer | ClusterPeer | BlockPeer | NodePeer | HostPeer | ServicePeer | DomainPeer | OutsidePeer | InvalidPart
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,11 +312,11 @@ class PolicyRule:
 
     peers: tuple[Peer, ...] | None
     """None matches all peers. The tuple is never empty."""
-    ports: tuple[Port | Invalid, ...] | None
+    ports: tuple[Port | InvalidPart, ...] | None
     """None matches all ports and protocols, including ICMP. The tuple is never empty."""
     requests: tuple[ContentPattern, ...] | None = None
     """The only HTTP requests and TLS connections allowed; None allows any content. The tuple is never empty."""
-    place: str = ""
+    rule_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
 
 
@@ -341,7 +341,7 @@ class Tier(Enum):
     BASELINE = "Baseline"
 
 
-class Action(Enum):
+class TierAction(Enum):
     """The action of a tier rule. The values are the API's names."""
 
     ACCEPT = "Accept"
@@ -353,17 +353,17 @@ class Action(Enum):
 class TierRule:
     """One rule of a ClusterNetworkPolicy. The first matching rule decides.
 
-    An invalid rule has an `Invalid` as its only peer, no ports, and an action other than `PASS`.
+    An invalid rule has an `InvalidPart` as its only peer, no ports, and an action other than `PASS`.
     """
 
     name: str
     """The rule's display name, which may be empty."""
-    action: Action
+    action: TierAction
     peers: tuple[Peer, ...]
     """The peers that the rule matches; never empty."""
-    ports: tuple[Port | Invalid, ...] | None
+    ports: tuple[Port | InvalidPart, ...] | None
     """None matches all ports and protocols, including ICMP. The tuple is never empty."""
-    place: str = ""
+    rule_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
 
 
@@ -437,7 +437,7 @@ class JoinedEndpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
+class ClusterSnapshot:
     """A snapshot of everything that policy evaluation depends on."""
 
     pods: Mapping[Key, Pod] = field(default_factory=dict)

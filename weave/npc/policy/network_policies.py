@@ -12,7 +12,7 @@ from typing import TypeVar
 from weave.npc.policy.fields import Fields, ManifestError, fields, items, number, quoted, require_bounded, text
 from weave.npc.policy.model import (
     AnyPort,
-    Invalid,
+    InvalidPart,
     NamedPort,
     NetworkPolicy,
     Peer,
@@ -40,7 +40,7 @@ def parse_network_policy(namespace: str, name: str, spec: object) -> NetworkPoli
             namespace, name, EVERYTHING, (), (), (f"{exc}; the policy isolates all pods in its namespace.",)
         )
     pods = _selected(read, problems)
-    governed = _governed(read, problems)
+    governed = _policy_types(read, problems)
     rules = {
         kind: _rules(read, field, peers, problems) for kind, (field, peers) in _DIRECTIONS.items() if kind in governed
     }
@@ -51,17 +51,17 @@ def parse_network_policy(namespace: str, name: str, spec: object) -> NetworkPoli
     )
 
 
-def _selected(read: Fields, problems: list[str]) -> Selector | None:
+def _selected(section: Fields, problems: list[str]) -> Selector | None:
     """Return the pod selector; None if it is invalid."""
     try:
-        return parse_selector(read.get("podSelector"), "spec.podSelector")
+        return parse_selector(section.get("podSelector"), "spec.podSelector")
     except ManifestError as exc:
         problems.append(f"{exc}; the policy isolates all pods in its namespace and opens nothing.")
         return None
 
 
-def _has_unknown_field(read: Fields, problems: list[str]) -> bool:
-    unknown = sorted(set(read) - {"podSelector", "policyTypes", "ingress", "egress"})
+def _has_unknown_field(section: Fields, problems: list[str]) -> bool:
+    unknown = sorted(set(section) - {"podSelector", "policyTypes", "ingress", "egress"})
     if unknown:
         problems.append(
             f"spec has the field {quoted(unknown[0])}, which this version does not support; the policy opens nothing."
@@ -69,10 +69,10 @@ def _has_unknown_field(read: Fields, problems: list[str]) -> bool:
     return bool(unknown)
 
 
-def _governed(read: Fields, problems: list[str]) -> Sequence[str]:
+def _policy_types(section: Fields, problems: list[str]) -> Sequence[str]:
     """Return the `policyTypes`. The default is Ingress, plus Egress if the policy has egress rules."""
     try:
-        types = [text(entry, "spec.policyTypes") for entry in items(read.get("policyTypes"), "spec.policyTypes")]
+        types = [text(entry, "spec.policyTypes") for entry in items(section.get("policyTypes"), "spec.policyTypes")]
         for kind in types:
             if kind not in _DIRECTIONS:
                 raise ManifestError(  # noqa: TRY301 - handled below
@@ -83,78 +83,78 @@ def _governed(read: Fields, problems: list[str]) -> Sequence[str]:
         return tuple(_DIRECTIONS)
     if types:
         return types
-    return ("Ingress",) if read.get("egress", []) == [] else ("Ingress", "Egress")
+    return ("Ingress",) if section.get("egress", []) == [] else ("Ingress", "Egress")
 
 
-def _rules(read: Fields, field: str, peers: str, problems: list[str]) -> tuple[PolicyRule, ...]:
-    where = f"spec.{field}"
+def _rules(section: Fields, field: str, peers: str, problems: list[str]) -> tuple[PolicyRule, ...]:
+    field_path = f"spec.{field}"
     try:
-        listed = items(read.get(field), where)
+        listed = items(section.get(field), field_path)
     except ManifestError as exc:
         problems.append(f"{exc}; the policy opens nothing there.")
         return ()
-    return tuple(_rule(entry, f"{where}[{index}]", peers, problems) for index, entry in enumerate(listed))
+    return tuple(_rule(entry, f"{field_path}[{index}]", peers, problems) for index, entry in enumerate(listed))
 
 
-def _rule(value: object, where: str, peers: str, problems: list[str]) -> PolicyRule:
+def _rule(value: object, field_path: str, peers: str, problems: list[str]) -> PolicyRule:
     try:
-        read = fields(_not_null(value, where), where, (peers, "ports"))
-        listed_peers = items(read.get(peers), f"{where}.{peers}")
-        listed_ports = items(read.get("ports"), f"{where}.ports")
+        read = fields(_not_null(value, field_path), field_path, (peers, "ports"))
+        listed_peers = items(read.get(peers), f"{field_path}.{peers}")
+        listed_ports = items(read.get("ports"), f"{field_path}.ports")
     except ManifestError as exc:
         problems.append(f"{exc}; this rule opens nothing.")
-        return PolicyRule((Invalid(str(exc)),), None)
+        return PolicyRule((InvalidPart(str(exc)),), None)
     return PolicyRule(
-        peers=_each(listed_peers, f"{where}.{peers}", _peer, "this peer matches nothing", problems),
-        ports=_each(listed_ports, f"{where}.ports", _port, "this port matches nothing", problems),
+        peers=_parse_list(listed_peers, f"{field_path}.{peers}", _peer, "this peer matches nothing", problems),
+        ports=_parse_list(listed_ports, f"{field_path}.ports", _port, "this port matches nothing", problems),
     )
 
 
-def _each(
-    listed: Sequence[object], where: str, parse: Callable[[object, str], T], effect: str, problems: list[str]
-) -> tuple[T | Invalid, ...] | None:
+def _parse_list(
+    listed: Sequence[object], field_path: str, parse: Callable[[object, str], T], effect: str, problems: list[str]
+) -> tuple[T | InvalidPart, ...] | None:
     """Parse a list, tolerating invalid items. An empty list matches everything and is returned as None."""
-    found: list[T | Invalid] = []
+    parsed: list[T | InvalidPart] = []
     for index, entry in enumerate(listed):
         try:
-            found.append(parse(_not_null(entry, f"{where}[{index}]"), f"{where}[{index}]"))
+            parsed.append(parse(_not_null(entry, f"{field_path}[{index}]"), f"{field_path}[{index}]"))
         except ManifestError as exc:
             problems.append(f"{exc}; {effect}.")
-            found.append(Invalid(str(exc)))
-    return tuple(found) or None
+            parsed.append(InvalidPart(str(exc)))
+    return tuple(parsed) or None
 
 
-def _not_null(value: object, where: str) -> object:
+def _not_null(value: object, field_path: str) -> object:
     """Reject a null list entry, which would otherwise parse as an empty object and match everything."""
     if value is None:
-        raise ManifestError(f"{where} is null")
+        raise ManifestError(f"{field_path} is null")
     return value
 
 
-def _peer(value: object, where: str) -> Peer:
-    read = fields(value, where, ("podSelector", "namespaceSelector", "ipBlock"))
+def _peer(value: object, field_path: str) -> Peer:
+    read = fields(value, field_path, ("podSelector", "namespaceSelector", "ipBlock"))
     if "ipBlock" in read:
         if len(read) > 1:
-            raise ManifestError(f"{where} cannot combine ipBlock with a selector; use separate peers")
-        return parse_block_peer(read["ipBlock"], f"{where}.ipBlock")
+            raise ManifestError(f"{field_path} cannot combine ipBlock with a selector; use separate peers")
+        return parse_block_peer(read["ipBlock"], f"{field_path}.ipBlock")
     if not read:
-        raise ManifestError(f"{where} should have podSelector, namespaceSelector or ipBlock")
+        raise ManifestError(f"{field_path} should have podSelector, namespaceSelector or ipBlock")
     namespaces = read.get("namespaceSelector")
     return PodPeer(
-        namespaces=None if namespaces is None else parse_selector(namespaces, f"{where}.namespaceSelector"),
-        pods=parse_selector(read.get("podSelector"), f"{where}.podSelector"),
+        namespaces=None if namespaces is None else parse_selector(namespaces, f"{field_path}.namespaceSelector"),
+        pods=parse_selector(read.get("podSelector"), f"{field_path}.podSelector"),
     )
 
 
-def _port(value: object, where: str) -> Port:
-    read = fields(value, where, ("protocol", "port", "endPort"))
-    protocol = parse_protocol(read.get("protocol", "TCP"), f"{where}.protocol")
+def _port(value: object, field_path: str) -> Port:
+    read = fields(value, field_path, ("protocol", "port", "endPort"))
+    protocol = parse_protocol(read.get("protocol", "TCP"), f"{field_path}.protocol")
     port = read.get("port")
     if "endPort" in read and (port is None or isinstance(port, str)):
-        raise ManifestError(f"{where} has endPort, which requires port to be a number")
+        raise ManifestError(f"{field_path} has endPort, which requires port to be a number")
     if port is None:
         return AnyPort(protocol)
     if isinstance(port, str):
-        return NamedPort(protocol, parse_port_name(port, f"{where}.port"))
-    first = number(port, f"{where}.port", 1, 65535)
-    return PortRange(protocol, first, number(read.get("endPort", first), f"{where}.endPort", first, 65535))
+        return NamedPort(protocol, parse_port_name(port, f"{field_path}.port"))
+    first = number(port, f"{field_path}.port", 1, 65535)
+    return PortRange(protocol, first, number(read.get("endPort", first), f"{field_path}.endPort", first, 65535))

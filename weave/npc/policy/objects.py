@@ -34,7 +34,8 @@ def parse_pod(manifest: object) -> Pod:
     """Parse a pod. A completed pod has no addresses, because another pod may already be using them."""
     read = fields(manifest, "the pod")
     namespace, name, pod_labels = identity_fields(read)
-    spec, status = fields(read.get("spec"), "spec"), fields(read.get("status"), "status")
+    spec = fields(read.get("spec"), "spec")
+    status = fields(read.get("status"), "status")
     is_finished = status.get("phase") in _FINISHED
     return Pod(
         namespace=namespace,
@@ -49,11 +50,11 @@ def parse_pod(manifest: object) -> Pod:
 
 def _with_service_account(pod_labels: Mapping[str, str], spec: Fields) -> Mapping[str, str]:
     """Set the service account label from the pod's spec, so that a pod cannot spoof that label."""
-    found = {key: value for key, value in pod_labels.items() if key != SERVICE_ACCOUNT_LABEL}
+    merged = {key: value for key, value in pod_labels.items() if key != SERVICE_ACCOUNT_LABEL}
     account = spec.get("serviceAccountName") or spec.get("serviceAccount")
     if account and account != DEFAULT_SERVICE_ACCOUNT:
-        found[SERVICE_ACCOUNT_LABEL] = plain_name(account, "spec.serviceAccountName")
-    return found
+        merged[SERVICE_ACCOUNT_LABEL] = plain_name(account, "spec.serviceAccountName")
+    return merged
 
 
 def parse_namespace(manifest: object) -> Namespace:
@@ -67,10 +68,11 @@ def parse_namespace(manifest: object) -> Namespace:
 def parse_node(manifest: object) -> Node:
     """Parse a node with its internal and external IPs."""
     read = fields(manifest, "the node")
-    metadata, status = fields(read.get("metadata"), "metadata"), fields(read.get("status"), "status")
+    metadata = fields(read.get("metadata"), "metadata")
+    status = fields(read.get("status"), "status")
     listed = [fields(entry, "status.addresses") for entry in items(status.get("addresses"), "status.addresses")]
     own, mesh = (
-        parse_addresses([one.get("address") for one in listed if one.get("type") in kinds], "status.addresses")
+        parse_addresses([entry.get("address") for entry in listed if entry.get("type") in kinds], "status.addresses")
         for kinds in (_NODE_ADDRESSES, (MESH_ADDRESS,))
     )
     return Node(
@@ -78,9 +80,9 @@ def parse_node(manifest: object) -> Node:
     )
 
 
-def identity_fields(read: Fields) -> tuple[str, str, Mapping[str, str]]:
+def identity_fields(section: Fields) -> tuple[str, str, Mapping[str, str]]:
     """Return the namespace, name and labels; `generateName` is used if there is no name."""
-    metadata = fields(read.get("metadata"), "metadata")
+    metadata = fields(section.get("metadata"), "metadata")
     name = metadata.get("name") or str(metadata.get("generateName", "")).rstrip("-") or None
     return (
         namespace_of(metadata),
@@ -106,18 +108,18 @@ def namespace_of(metadata: Fields) -> str:
     return name
 
 
-def parse_addresses(values: Iterable[object], where: str) -> tuple[IPAddress, ...]:
+def parse_addresses(values: Iterable[object], field_path: str) -> tuple[IPAddress, ...]:
     """Parse addresses, and return them sorted and unique."""
     return tuple(
-        sorted({_address(value, where) for value in values}, key=lambda address: (address.version, int(address)))
+        sorted({_address(value, field_path) for value in values}, key=lambda address: (address.version, int(address)))
     )
 
 
-def _address(value: object, where: str) -> IPAddress:
+def _address(value: object, field_path: str) -> IPAddress:
     try:
-        return parse_address(text(value, where))
+        return parse_address(text(value, field_path))
     except LocalError as exc:
-        raise ManifestError(f"{where} should be an IP address, not {quoted(value)}") from exc
+        raise ManifestError(f"{field_path} should be an IP address, not {quoted(value)}") from exc
 
 
 def _pod_addresses(status: Fields) -> tuple[IPAddress, ...]:
@@ -133,8 +135,8 @@ def _ports(spec: Fields) -> tuple[ContainerPort, ...]:
         if fields(entry, "spec.initContainers").get("restartPolicy") == "Always"
     ]
     containers: Sequence[object] = [*items(spec.get("containers"), "spec.containers"), *sidecars]
-    found = {port for container in containers for port in _container_ports(container)}
-    return tuple(sorted(found, key=lambda port: (port.name, port.protocol.value, port.port)))
+    ports = {port for container in containers for port in _container_ports(container)}
+    return tuple(sorted(ports, key=lambda port: (port.name, port.protocol.value, port.port)))
 
 
 def _container_ports(container: object) -> Iterable[ContainerPort]:

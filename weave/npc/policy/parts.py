@@ -10,45 +10,49 @@ from weave.npc.policy.model import BlockPeer, Protocol
 _PORT_NAME = re.compile(r"(?=.{1,15}\Z)(?=.*[a-z])[a-z0-9]+(-[a-z0-9]+)*")
 
 
-def parse_block(value: object, where: str) -> IPNetwork:
+def parse_block(value: object, field_path: str) -> IPNetwork:
     """Parse a CIDR block; host bits are ignored, as in Kubernetes."""
-    written = text(value, where)
+    written = text(value, field_path)
     try:
         if "/" not in written:
             raise ValueError("the CIDR has no prefix length")  # noqa: TRY301 - handled below
         block = ip_network(written, strict=False)
     except ValueError as exc:
-        raise ManifestError(f"{where} should be a CIDR like 10.0.0.0/8 or fd00::/8, not {quoted(written)}") from exc
+        raise ManifestError(
+            f"{field_path} should be a CIDR like 10.0.0.0/8 or fd00::/8, not {quoted(written)}"
+        ) from exc
     if isinstance(block, IPv6Network) and block.network_address.ipv4_mapped is not None:
-        raise ManifestError(f"{where} is an IPv4-mapped IPv6 CIDR; write it as IPv4")
+        raise ManifestError(f"{field_path} is an IPv4-mapped IPv6 CIDR; write it as IPv4")
     return block
 
 
-def parse_block_peer(value: object, where: str) -> BlockPeer:
+def parse_block_peer(value: object, field_path: str) -> BlockPeer:
     """Parse an `ipBlock`: a `cidr`, and the subnets in its `except` list."""
-    read = fields(value, where, ("cidr", "except"))
-    block = parse_block(read.get("cidr"), f"{where}.cidr")
+    read = fields(value, field_path, ("cidr", "except"))
+    block = parse_block(read.get("cidr"), f"{field_path}.cidr")
     excepts = [
-        parse_block(entry, f"{where}.except[{index}]")
-        for index, entry in enumerate(items(read.get("except"), f"{where}.except"))
+        parse_block(entry, f"{field_path}.except[{index}]")
+        for index, entry in enumerate(items(read.get("except"), f"{field_path}.except"))
     ]
     for inner in excepts:
         if inner.version != block.version or not inner.subnet_of(block):  # type: ignore[arg-type]
-            raise ManifestError(f"{where}.except has {inner}, which is not within {block}")
-    return BlockPeer(block, tuple(sorted(set(excepts), key=lambda one: (int(one.network_address), one.prefixlen))))
+            raise ManifestError(f"{field_path}.except has {inner}, which is not within {block}")
+    return BlockPeer(
+        block, tuple(sorted(set(excepts), key=lambda excepted: (int(excepted.network_address), excepted.prefixlen)))
+    )
 
 
-def parse_protocol(value: object, where: str) -> Protocol:
+def parse_protocol(value: object, field_path: str) -> Protocol:
     """Parse a transport protocol."""
     try:
         return Protocol(value)
     except ValueError as exc:
-        raise ManifestError(f"{where} should be TCP, UDP or SCTP, not {quoted(value)}") from exc
+        raise ManifestError(f"{field_path} should be TCP, UDP or SCTP, not {quoted(value)}") from exc
 
 
-def parse_port_name(value: object, where: str) -> str:
+def parse_port_name(value: object, field_path: str) -> str:
     """Parse the name of a port."""
-    name = text(value, where)
+    name = text(value, field_path)
     if not _PORT_NAME.fullmatch(name):
-        raise ManifestError(f"{where} should be a number or the name of a port, not {quoted(name)}")
+        raise ManifestError(f"{field_path} should be a number or the name of a port, not {quoted(name)}")
     return name

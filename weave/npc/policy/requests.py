@@ -85,9 +85,9 @@ NOT_HTTP = HttpRequest("", "")
 """The placeholder request for a connection that is neither HTTP nor TLS. It matches no pattern."""
 
 
-def parse_pattern(value: object, where: str) -> str:
+def parse_pattern(value: object, field_path: str) -> str:
     """Parse a regular expression; raise `ManifestError` if regex engines may interpret it differently."""
-    written = text(value, where, MAX_PATTERN_CHARACTERS)
+    written = text(value, field_path, MAX_PATTERN_CHARACTERS)
     pattern = written.removeprefix("^")
     if pattern.endswith("$") and not pattern.endswith("\\$"):
         pattern = pattern[:-1]
@@ -98,21 +98,21 @@ def parse_pattern(value: object, where: str) -> str:
         token = _TOKEN.match(pattern, position)
         if token is None or (token[0][0] == "[" and _RESERVED.search(token[0])):
             raise ManifestError(
-                f"{where} has {quoted(pattern[position : position + 10])}, which this version does not "
+                f"{field_path} has {quoted(pattern[position : position + 10])}, which this version does not "
                 "support in a regular expression"
             )
         position = token.end()
     if "(?" in pattern or _REPEATED_TWICE.search(pattern):
-        raise ManifestError(f"{where} has unsupported regular expression syntax: {quoted(written)}")
+        raise ManifestError(f"{field_path} has unsupported regular expression syntax: {quoted(written)}")
     if pattern.count("(") > MAX_GROUPS:
-        raise ManifestError(f"{where} has more than {MAX_GROUPS} groups; split it into several rules")
+        raise ManifestError(f"{field_path} has more than {MAX_GROUPS} groups; split it into several rules")
     try:
         re.compile(pattern, re.ASCII)
     except (re.error, OverflowError) as exc:
-        raise ManifestError(f"{where} is not a valid regular expression: {exc}") from exc
+        raise ManifestError(f"{field_path} is not a valid regular expression: {exc}") from exc
     if unrolled_length(pattern) > MAX_PATTERN_CHARACTERS:
         raise ManifestError(
-            f"{where} has more than {MAX_PATTERN_CHARACTERS} characters when its counted repetitions "
+            f"{field_path} has more than {MAX_PATTERN_CHARACTERS} characters when its counted repetitions "
             "are expanded; use + or * instead"
         )
     return pattern

@@ -44,62 +44,62 @@ def _order(requirement: Requirement) -> tuple[str, str, list[str]]:
     return requirement.key, requirement.operator.value, sorted(requirement.values)
 
 
-def parse_selector(value: object, where: str) -> Selector:
+def parse_selector(value: object, field_path: str) -> Selector:
     """Parse a label selector; raise `ManifestError` if any part of it is invalid.
 
     A null label value, as a template leaves for a missing variable, is an error. Dropping that label would widen the
     selector, possibly to everything.
     """
-    read = fields(value, where, ("matchLabels", "matchExpressions"))
-    selected = labels(read.get("matchLabels"), f"{where}.matchLabels", MAX_LABEL_VALUE_CHARACTERS)
+    read = fields(value, field_path, ("matchLabels", "matchExpressions"))
+    selected = labels(read.get("matchLabels"), f"{field_path}.matchLabels", MAX_LABEL_VALUE_CHARACTERS)
     for key in nulls(read.get("matchLabels")):
-        raise ManifestError(f'{where}.matchLabels[{quoted(key)}] is null; for an empty value write ""')
+        raise ManifestError(f'{field_path}.matchLabels[{quoted(key)}] is null; for an empty value write ""')
     requirements = [
         Requirement(
-            _possible_key(key, f"{where}.matchLabels"),
+            _possible_key(key, f"{field_path}.matchLabels"),
             Operator.IN,
-            frozenset([_possible_value(label, f"{where}.matchLabels[{quoted(key)}]")]),
+            frozenset([_possible_value(label, f"{field_path}.matchLabels[{quoted(key)}]")]),
         )
         for key, label in selected.items()
     ]
-    for index, expression in enumerate(items(read.get("matchExpressions"), f"{where}.matchExpressions")):
-        requirements.append(_parse_requirement(expression, f"{where}.matchExpressions[{index}]"))
+    for index, expression in enumerate(items(read.get("matchExpressions"), f"{field_path}.matchExpressions")):
+        requirements.append(_parse_requirement(expression, f"{field_path}.matchExpressions[{index}]"))
     return make_selector(requirements)
 
 
-def _parse_requirement(value: object, where: str) -> Requirement:
-    read = fields(value, where, ("key", "operator", "values"))
-    key = _possible_key(label_key(read.get("key"), where), f"{where}.key")
+def _parse_requirement(value: object, field_path: str) -> Requirement:
+    read = fields(value, field_path, ("key", "operator", "values"))
+    key = _possible_key(label_key(read.get("key"), field_path), f"{field_path}.key")
     try:
-        operator = Operator(text(read.get("operator"), f"{where}.operator"))
+        operator = Operator(text(read.get("operator"), f"{field_path}.operator"))
     except ValueError as exc:
         raise ManifestError(
-            f"{where}.operator should be In, NotIn, Exists or DoesNotExist, not {quoted(read.get('operator'))}"
+            f"{field_path}.operator should be In, NotIn, Exists or DoesNotExist, not {quoted(read.get('operator'))}"
         ) from exc
     values = frozenset(
-        _possible_value(text(inner, f"{where}.values", MAX_LABEL_VALUE_CHARACTERS), f"{where}.values")
-        for inner in items(read.get("values"), f"{where}.values")
+        _possible_value(text(inner, f"{field_path}.values", MAX_LABEL_VALUE_CHARACTERS), f"{field_path}.values")
+        for inner in items(read.get("values"), f"{field_path}.values")
     )
     if bool(values) != (operator in _WITH_VALUES):
         raise ManifestError(
-            f"{where}.values should be {'empty' if values else 'non-empty'} when the operator is {operator.value}"
+            f"{field_path}.values should be {'empty' if values else 'non-empty'} when the operator is {operator.value}"
         )
     return Requirement(key, operator, values)
 
 
-def _possible_key(key: str, where: str) -> str:
+def _possible_key(key: str, field_path: str) -> str:
     if not is_key(key):
         raise ManifestError(
-            f"{where} has the key {quoted(key)}, which is not a valid label key; "
+            f"{field_path} has the key {quoted(key)}, which is not a valid label key; "
             f"{hint(key) or 'write it like app or example.com/app'}"
         )
     return key
 
 
-def _possible_value(value: str, where: str) -> str:
+def _possible_value(value: str, field_path: str) -> str:
     if not is_value(value, MAX_LABEL_VALUE_CHARACTERS):
         raise ManifestError(
-            f"{where} has the value {quoted(value)}, which is not a valid label value; "
+            f"{field_path} has the value {quoted(value)}, which is not a valid label value; "
             f"{hint(value) or f'a value has {SYNTAX}'}"
         )
     return value

@@ -7,7 +7,7 @@ the pods that the service selects. For a service without a selector, they are th
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.npc.policy.model import Cluster, Key, Operator, Requirement, Selector, ServicePeer
+from weave.npc.policy.model import ClusterSnapshot, Key, Operator, Requirement, Selector, ServicePeer
 from weave.npc.policy.selectors import make_selector, selects
 
 
@@ -20,7 +20,7 @@ class ServiceBackends:
     addresses: frozenset[IPAddress]
 
 
-def backends_of(peer: ServicePeer, cluster: Cluster) -> ServiceBackends:
+def backends_of(peer: ServicePeer, cluster: ClusterSnapshot) -> ServiceBackends:
     """Return the backends of the services that a `toServices` entry selects."""
     matched = {
         key: service
@@ -44,8 +44,8 @@ def backends_of(peer: ServicePeer, cluster: Cluster) -> ServiceBackends:
         pods,
         frozenset(
             address
-            for one in cluster.endpoint_slices.values()
-            if Key(one.namespace, one.service) in without_selector
-            for address in one.addresses
+            for endpoint_slice in cluster.endpoint_slices.values()
+            if Key(endpoint_slice.namespace, endpoint_slice.service) in without_selector
+            for address in endpoint_slice.addresses
         ),
     )

@@ -16,10 +16,9 @@ from weave.npc.policy.cilium import FIRST
 from weave.npc.policy.cilium_peers import ALL_PEERS
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import (
-    Action,
-    Cluster,
     ClusterPeer,
     ClusterPolicy,
+    ClusterSnapshot,
     Operator,
     Peer,
     PodPeer,
@@ -28,6 +27,7 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
     Tier,
+    TierAction,
     TierRule,
 )
 from weave.npc.policy.selectors import EVERYTHING
@@ -46,7 +46,7 @@ class UnknownLabels:
     _inputs: tuple[object, ...] = ()
     _policies: dict[str, ClusterPolicy] = field(default_factory=dict)
 
-    def apply(self, cluster: Cluster) -> Cluster:
+    def apply(self, cluster: ClusterSnapshot) -> ClusterSnapshot:
         """Return the cluster with the deny rules; unchanged if the labels of all pods are known."""
         if not any(LABELS_UNKNOWN in pod.labels for pod in cluster.pods.values()):
             return cluster
@@ -60,19 +60,19 @@ class UnknownLabels:
         return replace(cluster, cluster_policies=self._policies)
 
 
-def _as_subject(cluster: Cluster) -> ClusterPolicy:
+def _as_subject(cluster: ClusterSnapshot) -> ClusterPolicy:
     """Return the policy that closes each direction of the unknown containers that some policy restricts."""
     namespaced = cluster.policies.values()
     tiered = cluster.cluster_policies.values()
     has_ingress = any(policy.ingress is not None for policy in namespaced) or any(policy.ingress for policy in tiered)
     has_egress = any(policy.egress is not None for policy in namespaced) or any(policy.egress for policy in tiered)
-    deny = (TierRule("", Action.DENY, ALL_PEERS, None),)
+    deny = (TierRule("", TierAction.DENY, ALL_PEERS, None),)
     return ClusterPolicy(
         NAME, Tier.ADMIN, FIRST - 1, EVERYTHING, _UNKNOWN.pods, deny if has_ingress else (), deny if has_egress else ()
     )
 
 
-def _as_peer(cluster: Cluster) -> Iterator[ClusterPolicy]:
+def _as_peer(cluster: ClusterSnapshot) -> Iterator[ClusterPolicy]:
     """Yield for each policy a policy with the same subjects that denies the unknown containers as peers."""
     for key, policy in cluster.policies.items():
         namespace = Selector((Requirement(NAME_LABEL, Operator.IN, frozenset({policy.namespace})),))
@@ -93,7 +93,7 @@ def _as_peer(cluster: Cluster) -> Iterator[ClusterPolicy]:
 
 def _deny(rules: _Rules) -> tuple[TierRule, ...]:
     if any(_depends_on_labels(peer) for rule in rules or () for peer in rule.peers or ()):
-        return (TierRule("", Action.DENY, (_UNKNOWN,), None),)
+        return (TierRule("", TierAction.DENY, (_UNKNOWN,), None),)
     return ()
 
 

@@ -6,7 +6,7 @@ A workload is read as one pod with the workload's name, the labels and ports of 
 from collections.abc import Callable, Mapping
 
 from weave.npc.policy.fields import Fields, ManifestError, fields, items, labels, number
-from weave.npc.policy.model import EndpointSlice, Pod, PolicyService, ServicePort
+from weave.npc.policy.model import EndpointSlice, Pod, PolicyService, PolicyServicePort
 from weave.npc.policy.objects import identity_fields, parse_addresses, parse_pod
 from weave.npc.policy.parts import parse_port_name, parse_protocol
 
@@ -41,14 +41,17 @@ def parse_cron_job(manifest: object) -> Pod:
     )
 
 
-def _from_template(read: Fields, template: object, where: str, more: Mapping[str, str]) -> Pod:
-    namespace, name, _ = identity_fields(read)
+def _from_template(section: Fields, template: object, field_path: str, extra_labels: Mapping[str, str]) -> Pod:
+    namespace, name, _ = identity_fields(section)
     if template is None:
-        raise ManifestError(f"{where} is missing; it should contain the labels and containers of the pods")
-    parts = fields(template, where)
-    own = labels(fields(parts.get("metadata"), f"{where}.metadata").get("labels"), f"{where}.metadata.labels")
+        raise ManifestError(f"{field_path} is missing; it should contain the labels and containers of the pods")
+    parts = fields(template, field_path)
+    own = labels(fields(parts.get("metadata"), f"{field_path}.metadata").get("labels"), f"{field_path}.metadata.labels")
     return parse_pod(
-        {"metadata": {"namespace": namespace, "name": name, "labels": {**own, **more}}, "spec": parts.get("spec")}
+        {
+            "metadata": {"namespace": namespace, "name": name, "labels": {**own, **extra_labels}},
+            "spec": parts.get("spec"),
+        }
     )
 
 
@@ -94,17 +97,17 @@ def parse_endpoint_slice(manifest: object) -> EndpointSlice:
     )
 
 
-def _service_port(value: object) -> ServicePort:
-    where = "spec.ports"
-    read = fields(value, where)
-    port = number(read.get("port"), f"{where}.port", 1, 65535)
+def _service_port(value: object) -> PolicyServicePort:
+    field_path = "spec.ports"
+    read = fields(value, field_path)
+    port = number(read.get("port"), f"{field_path}.port", 1, 65535)
     target = read.get("targetPort") or port
-    return ServicePort(
-        parse_protocol(read.get("protocol", "TCP"), f"{where}.protocol"),
+    return PolicyServicePort(
+        parse_protocol(read.get("protocol", "TCP"), f"{field_path}.protocol"),
         port,
-        parse_port_name(target, f"{where}.targetPort")
+        parse_port_name(target, f"{field_path}.targetPort")
         if isinstance(target, str)
-        else number(target, f"{where}.targetPort", 1, 65535),
+        else number(target, f"{field_path}.targetPort", 1, 65535),
     )
 
 

@@ -13,7 +13,6 @@ from weave.defaults import MAX_PORT
 from weave.npc.policy.joined import local_peers, may_select_others
 from weave.npc.policy.model import (
     ICMP_TYPES,
-    Action,
     AnyPort,
     BlockPeer,
     ClusterIdentity,
@@ -23,7 +22,7 @@ from weave.npc.policy.model import (
     DomainPeer,
     HostPeer,
     IcmpType,
-    Invalid,
+    InvalidPart,
     NamedPort,
     NetworkPolicy,
     NodePeer,
@@ -35,6 +34,7 @@ from weave.npc.policy.model import (
     Protocol,
     Selector,
     ServicePeer,
+    TierAction,
 )
 from weave.npc.policy.selectors import EVERYTHING
 from weave.npc.ruleset.blocks import range_text, ranges_of
@@ -107,13 +107,13 @@ def compile_tier(
     for policy in policies:
         for rule in policy.egress if direction is Direction.EGRESS else policy.ingress:
             policy_names = f"{policy.tier.value} {policy.name}" + (f" rule {rule.name}" if rule.name else "")
-            action: Action = rule.action
+            action: TierAction = rule.action
             peers: Sequence[Peer] | None = rule.peers
             ports = rule.ports
-            if any(isinstance(part, Invalid) for part in (*rule.peers, *(rule.ports or ()))):
-                if action is Action.ACCEPT:
+            if any(isinstance(part, InvalidPart) for part in (*rule.peers, *(rule.ports or ()))):
+                if action is TierAction.ACCEPT:
                     continue
-                action, peers, ports = Action.DENY, None, None
+                action, peers, ports = TierAction.DENY, None, None
             writer.write(peers, ports, None, writer.verdict(action, policy_names), policy_names)
     return writer.compiled("tier")
 
@@ -151,10 +151,10 @@ class _Writer:
         name = f"{prefix}-{digest((self._direction.value, chain))}"
         return Compiled(name, chain, self._dynamic, self._constant, self._refusing)
 
-    def verdict(self, action: Action, policy_names: str) -> RuleAction:
-        if action is Action.ACCEPT:
+    def verdict(self, action: TierAction, policy_names: str) -> RuleAction:
+        if action is TierAction.ACCEPT:
             return Accept()
-        if action is Action.PASS:
+        if action is TierAction.PASS:
             return Return()
         tag, rules, reason = deny_rules(self._direction, self._family, policy_names)
         self._refusing[tag] = (PolicyChain(self._family, rules), reason)
@@ -170,7 +170,7 @@ class _Writer:
     def write(
         self,
         peers: Sequence[Peer] | None,
-        ports: Sequence[Port | Invalid] | None,
+        ports: Sequence[Port | InvalidPart] | None,
         namespace: str | None,
         verdict: RuleAction,
         comment: str,
@@ -245,7 +245,7 @@ class _Writer:
         """Return the names of the nftables sets that contain the IP ranges of other clusters; possibly none."""
         return [name for block in self._identity.other_ranges for name in self._block_set(block)]
 
-    def _ports(self, ports: Sequence[Port | Invalid]) -> Iterator[tuple[Match, ...]]:
+    def _ports(self, ports: Sequence[Port | InvalidPart]) -> Iterator[tuple[Match, ...]]:
         for protocol in Protocol:
             ranges = [
                 (0, MAX_PORT) if isinstance(port, AnyPort) else (port.first, port.last)

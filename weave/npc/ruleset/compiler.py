@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress
 from weave.npc.policy.model import (
-    Cluster,
     ClusterIdentity,
     ClusterPolicy,
+    ClusterSnapshot,
     Direction,
     DomainPeer,
     Key,
@@ -64,7 +64,7 @@ class LocalPods:
     other_addresses: frozenset[IPAddress] = frozenset()
     """The addresses of endpoints that are not pods; no policy applies to them."""
     node: str = ""
-    """The name of this host in `Cluster.nodes`."""
+    """The name of this host in `ClusterSnapshot.nodes`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ class Compiler:
         self._local: dict[Key, _LocalPod] = {}
         """The local pods of the last compilation, sorted."""
 
-    def compile(self, cluster: Cluster, local: LocalPods) -> PolicyRuleset:
+    def compile(self, cluster: ClusterSnapshot, local: LocalPods) -> PolicyRuleset:
         """Return the ruleset for this host."""
         self._membership.update(cluster, local.node)
         if cluster.identity != self._identity:  # the compiled chains depend on it
@@ -177,7 +177,7 @@ class Compiler:
             self._structure.domain_sets,
         )
 
-    def _local_pods(self, cluster: Cluster, local: LocalPods) -> Iterator[tuple[Key, _LocalPod]]:
+    def _local_pods(self, cluster: ClusterSnapshot, local: LocalPods) -> Iterator[tuple[Key, _LocalPod]]:
         """Yield the local pods in sorted order. Only new and changed pods are compiled."""
         classes: dict[_PodClass, dict[Direction, _Profile]] = {}
         for key, addresses in sorted(local.pods.items(), key=lambda item: (item[0].namespace, item[0].name)):
@@ -201,7 +201,7 @@ class Compiler:
             filled[name] = known if known is not None and known.elements is elements else NftSet(kind, elements)
         return filled
 
-    def _index(self, cluster: Cluster) -> None:
+    def _index(self, cluster: ClusterSnapshot) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
         state = (cluster.policies, cluster.cluster_policies, cluster.namespaces)
         if self._indexed and all(old is new for old, new in zip(self._indexed, state, strict=True)):
@@ -214,7 +214,7 @@ class Compiler:
         ordered = sorted(cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
         self._tiers = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
-    def _profiles_of(self, pod: Pod, cluster: Cluster) -> dict[Direction, _Profile]:
+    def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _Profile]:
         """Return the policies that select a pod, as one `_Profile` for each direction that has policies."""
         home = cluster.namespaces.get(pod.namespace)
         labels = NO_LABELS if home is None else home.labels

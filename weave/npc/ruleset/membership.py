@@ -14,8 +14,8 @@ from typing import TypeVar
 from weave.npc.policy.joined import listed_addresses
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
-    Cluster,
     ClusterPeer,
+    ClusterSnapshot,
     Key,
     Labels,
     Node,
@@ -101,7 +101,7 @@ class SetMembership:
     """Maintains the elements of the nftables sets that the current ruleset uses."""
 
     def __init__(self) -> None:
-        self._cluster = Cluster()
+        self._cluster = ClusterSnapshot()
         self._groups: dict[Counted, _Group] = {}
         self._by_hint: dict[tuple[str | None, Pair | None], dict[_Group, None]] = {}
         self._ports: dict[str, dict[Protocol, _Group]] = {}
@@ -112,7 +112,7 @@ class SetMembership:
         self._backends: dict[ServicePeer, ServiceBackends] = {}
         self._node = ""
 
-    def update(self, cluster: Cluster, node: str) -> None:
+    def update(self, cluster: ClusterSnapshot, node: str) -> None:
         """Update the set elements for the objects that changed since the last call. `node` is the local node's name."""
         old, self._cluster = self._cluster, cluster
         moved = {
@@ -284,7 +284,7 @@ def _hints(selector: Selector) -> tuple[Pair | None, ...]:
     return (None,)
 
 
-def _labels(cluster: Cluster, namespace: str) -> Labels:
+def _labels(cluster: ClusterSnapshot, namespace: str) -> Labels:
     found = cluster.namespaces.get(namespace)
     return NO_LABELS if found is None else found.labels
 

@@ -10,11 +10,18 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, address_at, ip_network
-from weave.npc.policy.groups import EndGroup, GroupKind, group_ends, group_node_addresses, group_resolved, mentions_of
+from weave.npc.policy.groups import (
+    EndpointGroup,
+    GroupKind,
+    group_endpoints,
+    group_node_addresses,
+    group_resolved,
+    mentions_of,
+)
 from weave.npc.policy.matching import Policies, has_requests, ports_with_requests, rules_of
 from weave.npc.policy.matrix import Matrix, members
 from weave.npc.policy.model import (
-    Cluster,
+    ClusterSnapshot,
     ContentPattern,
     Direction,
     DomainPeer,
@@ -82,7 +89,7 @@ class RequestPlan:
         )
 
 
-def without_requests(cluster: Cluster) -> Cluster:
+def without_requests(cluster: ClusterSnapshot) -> ClusterSnapshot:
     """Return the cluster without the policy rules that filter HTTP, so a host without the proxy denies that traffic."""
     changed = {
         key: replace(policy, ingress=_without_requests(policy.ingress), egress=_without_requests(policy.egress))
@@ -96,7 +103,7 @@ def _without_requests(rules: tuple[PolicyRule, ...] | None) -> tuple[PolicyRule,
     return None if rules is None else tuple(rule for rule in rules if rule.requests is None)
 
 
-def plan_requests(cluster: Cluster, local: LocalPods) -> RequestPlan:
+def plan_requests(cluster: ClusterSnapshot, local: LocalPods) -> RequestPlan:
     """Return the HTTP rules that the proxy must enforce for the local pods."""
     if not any(map(has_requests, cluster.policies.values())):
         return RequestPlan()
@@ -120,7 +127,7 @@ def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple
     relevant: dict[Key, NetworkPolicy] = {}
     for key in sorted(local.pods, key=str):
         pod = cluster.pods.get(key)
-        governing = [] if pod is None or pod.host_network else everything.governing(pod, direction)
+        governing = [] if pod is None or pod.host_network else everything.selecting_policies(pod, direction)
         if pod is None or not any(has_requests(policy, direction) for policy in governing):
             continue
         relevant |= {Key(policy.namespace, policy.name): policy for policy in governing}
@@ -164,9 +171,9 @@ class _Family:
         mentions = mentions_of([filtering.cluster])
         self._groups = [
             group
-            for group in group_ends(filtering.cluster, mentions, family)
+            for group in group_endpoints(filtering.cluster, mentions, family)
             if group.kind in (GroupKind.PODS, GroupKind.ADDRESSES)
-            and not (group.end.pod and group.end.pod.host_network)
+            and not (group.endpoint.pod and group.endpoint.pod.host_network)
         ]
         self._family, self._direction = family, direction
         if direction is Direction.EGRESS:
@@ -216,11 +223,11 @@ class _Family:
         if not (candidates if self._direction is Direction.INGRESS else opened):
             return None
         free = {group for group in range(len(self._groups)) if not candidates >> group & 1}
-        pod = self._groups[index].end.pod
+        pod = self._groups[index].endpoint.pod
         assert pod is not None
         governing = (
             policy
-            for policy in self._matrix.policies.governing(pod, self._direction)
+            for policy in self._matrix.policies.selecting_policies(pod, self._direction)
             if has_requests(policy, self._direction)
         )
         names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in governing)
@@ -262,7 +269,7 @@ def _merged(ports: _Ports, peers: _Peers, family: int) -> tuple[_Ports, _Peers]:
     return {name: changed[id(requests)] for name, requests in ports.items()}, fewer
 
 
-def _networks(group: EndGroup, cluster: Cluster, family: int) -> list[IPNetwork]:
+def _networks(group: EndpointGroup, cluster: ClusterSnapshot, family: int) -> list[IPNetwork]:
     if group.kind is GroupKind.ADDRESSES:
         return [ip_network(member) if "/" in member else EVERYWHERE[family] for member in group.members]
     pods = (cluster.pods[Key(*member.split("/", 1))] for member in group.members)

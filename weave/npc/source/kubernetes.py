@@ -82,11 +82,11 @@ class KindProgress:
                 return [changed(_identity(kind, key), manifest)]
             case reflector.ObjectDeleted(key):
                 return [ObjectRemoved(_identity(kind, key))]
-            case reflector.Synced():
+            case reflector.InitialListDone():
                 was_missing = kind.plural in self.missing
                 self.missing.discard(kind.plural)
                 return [SourceSynced()] if was_missing and not self.missing else []
-            case reflector.State():
+            case reflector.WatchHealth():
                 _note(self.errors, kind, f"{kind.plural}: {change.message}", applies=not change.is_healthy)
                 _note(self.absent, kind, change.message, applies=change.is_absent and kind not in OPTIONAL)
                 if change.is_forbidden or change.is_absent:
@@ -101,7 +101,7 @@ class KindProgress:
         """Skip a resource kind that weave-npc cannot list, because an outdated RBAC role lacks the permission."""
         self.errors.pop(kind.plural, None)
         self.absent[kind.plural] = f"{kind.plural} may not be read; to grant access, apply this release's weave.yaml"
-        return [self._state(), *self._translate(kind, reflector.Synced())]
+        return [self._state(), *self._translate(kind, reflector.InitialListDone())]
 
     def _state(self) -> SourceState:
         messages = [self.errors[kind] for kind in sorted(self.errors)] or [

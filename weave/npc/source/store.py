@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeAlias, assert_never
 from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND
 from weave.npc.policy.fields import Fields, ManifestError, fields, quoted
 from weave.npc.policy.manifests import POLICIES, READERS, Manifest, parse
-from weave.npc.policy.model import Cluster, ClusterPolicy, CombinedPolicy, Key, NetworkPolicy
+from weave.npc.policy.model import ClusterPolicy, ClusterSnapshot, CombinedPolicy, Key, NetworkPolicy
 from weave.npc.policy.objects import identity_fields, namespace_of
 
 Object: TypeAlias = Mapping[str, object]
@@ -121,7 +121,7 @@ class PolicyStore:
     """The original manifests of the policies. Those of pods are not kept, to save memory."""
     refused: dict[ObjectKey, str] = field(default_factory=dict)
     """The invalid objects, with their errors."""
-    _cluster: Cluster = field(default_factory=Cluster)
+    _cluster: ClusterSnapshot = field(default_factory=ClusterSnapshot)
     _pending: dict[ObjectKey, Manifest | None] = field(default_factory=dict)
     """The objects that changed since `_cluster` was built, with their values in `_cluster`."""
 
@@ -145,8 +145,8 @@ class PolicyStore:
         return matters
 
     @property
-    def cluster(self) -> Cluster:
-        """Return all objects as one `Cluster`, reusing the Python objects of the parts that have not changed."""
+    def cluster(self) -> ClusterSnapshot:
+        """Return all objects as one `ClusterSnapshot`, reusing the Python objects of the unchanged parts."""
         if self._pending:
             self._cluster = self._merge()
             self._pending.clear()
@@ -183,7 +183,7 @@ class PolicyStore:
         self._pending.setdefault(identity, value)
         return True
 
-    def _merge(self) -> Cluster:
+    def _merge(self) -> ClusterSnapshot:
         """Return the previous cluster with the pending changes applied; unchanged parts keep their identity."""
         old = self._cluster
         parts: dict[str, Any] = {}
@@ -212,11 +212,11 @@ _PLACES = {
     "Service": "services",
     "EndpointSlice": "endpoint_slices",
 }
-"""The `Cluster` field for each kind. Workloads have none, because the controller sees the real pods."""
+"""The `ClusterSnapshot` field for each kind. Workloads have none, because the controller sees the real pods."""
 
 
 def _places_of(identity: ObjectKey, value: Manifest | None) -> Iterator[tuple[tuple[str, Key | str], object]]:
-    """Yield ((name of a `Cluster` attribute, dict key), value) for each entry that a parsed manifest adds."""
+    """Yield ((name of a `ClusterSnapshot` attribute, dict key), value) for each entry that a parsed manifest adds."""
     if identity.kind in (CILIUM_KIND, CLUSTERWIDE_KIND):
         for policy in value.parts if isinstance(value, CombinedPolicy) else (value,):
             if isinstance(policy, ClusterPolicy):

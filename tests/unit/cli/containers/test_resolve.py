@@ -12,7 +12,7 @@ import pytest
 
 from weave.cli.containers import resolve, runtime_files
 from weave.cli.containers.resolve import find, identify, is_nameless, running_names
-from weave.cli.containers.runtime_files import Target
+from weave.cli.containers.runtime_files import ContainerTarget
 from weave.errors import LocalError
 
 ME = os.getpid()
@@ -42,7 +42,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_names_a_namespace(machine: Path) -> None:
     path = f"{machine}/netns/blue"
-    assert find("blue") == find(path) == find(f"{machine}/./netns/blue") == Target("blue", path, "blue")
+    assert find("blue") == find(path) == find(f"{machine}/./netns/blue") == ContainerTarget("blue", path, "blue")
 
 
 def test_name_that_is_no_host_name_is_not_registered(machine: Path) -> None:
@@ -58,13 +58,13 @@ def test_name_that_is_no_host_name_is_not_registered(machine: Path) -> None:
 
 @pytest.mark.parametrize("form", ["{}", "pid:{}", "/proc/{}/ns/net"])
 def test_names_a_process(form: str) -> None:
-    assert find(form.format(ME)) == Target(f"pid:{ME}", f"/proc/{ME}/ns/net")
+    assert find(form.format(ME)) == ContainerTarget(f"pid:{ME}", f"/proc/{ME}/ns/net")
 
 
 def test_other_path_becomes_one_word(tmp_path: Path) -> None:
     path = tmp_path / "somewhere"
     path.write_text("")
-    assert find(str(path)) == Target(str(path).strip("/").replace("/", "_"), str(path))
+    assert find(str(path)) == ContainerTarget(str(path).strip("/").replace("/", "_"), str(path))
 
 
 @pytest.mark.parametrize("word", ["nothing", "pid:4194305", "/run/netns/gone", "4194305"])
@@ -75,11 +75,11 @@ def test_error_explains_how_to_specify_a_container(word: str) -> None:
 
 @pytest.mark.parametrize(("word", "ident"), [("gone", "gone"), ("pid:4194305", "pid:4194305"), ("4194305", "4194305")])
 def test_identify_accepts_a_removed_container(word: str, ident: str) -> None:
-    assert identify(word).ident == ident
+    assert identify(word).owner_id == ident
 
 
 def test_identify_accepts_the_path_of_a_deleted_namespace(machine: Path) -> None:
-    assert identify(f"{machine}/netns/gone").ident == "gone"
+    assert identify(f"{machine}/netns/gone").owner_id == "gone"
 
 
 @contextmanager
@@ -127,7 +127,7 @@ def test_queries_the_runtime(
 ) -> None:
     document = {"Id": ID, "Name": "/shop", "Config": config, "State": {"Pid": ME}, "HostsPath": "/x/hosts"}
     with runtime(docker(tmp_path, monkeypatch), 200, document) as asked:
-        assert find("web") == Target(ID, f"/proc/{ME}/ns/net", fqdn, "/x/hosts")
+        assert find("web") == ContainerTarget(ID, f"/proc/{ME}/ns/net", fqdn, "/x/hosts")
     assert asked[0].startswith(b"GET /v1.24/containers/web/json HTTP/1.1\r\n")
 
 
@@ -141,7 +141,7 @@ def test_queries_the_runtime(
 def test_uses_the_version_that_the_runtime_names(refusal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     document = {"Id": ID, "Config": {}, "State": {"Pid": ME}}
     with runtime(docker(tmp_path, monkeypatch), 200, document, refusal) as asked:
-        assert find("web").ident == ID
+        assert find("web").owner_id == ID
     assert [request.split()[1] for request in asked] == [b"/v1.24/containers/web/json", b"/v1.44/containers/web/json"]
 
 
@@ -151,7 +151,7 @@ def test_a_socket_without_a_listener_does_not_end_the_search(machine: Path, monk
         listener.bind(os.fspath(stopped))
     monkeypatch.setattr(resolve, "RUNTIME_SOCKETS", {str(stopped): "Docker", str(running): "Podman"})
     with runtime(running, 200, {"Id": ID, "Config": {}, "State": {"Pid": ME}}):
-        assert find("web").ident == ID
+        assert find("web").owner_id == ID
     with pytest.raises(LocalError, match=r"there is no container 'web'.*are not running: Docker \(.*docker.sock"):
         find("web")
 
@@ -185,7 +185,7 @@ def test_runtime_that_cannot_help(
 def test_identify_finds_a_stopped_container_by_its_id(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     document = {"Id": ID, "Config": {}, "State": {"Pid": 0}}
     with runtime(docker(tmp_path, monkeypatch), 200, document):
-        assert identify("web").ident == ID
+        assert identify("web").owner_id == ID
 
 
 @pytest.mark.parametrize(
@@ -200,7 +200,7 @@ def test_identify_finds_a_stopped_container_by_its_id(tmp_path: Path, monkeypatc
 def test_runtimes_without_a_socket_are_known_by_their_files(machine: Path, file: str, content: str) -> None:
     (machine / file).parent.mkdir(parents=True)
     (machine / file).write_text(content)
-    assert find(ID) == find(ID[:12]) == Target(ID, f"/proc/{ME}/ns/net")
+    assert find(ID) == find(ID[:12]) == ContainerTarget(ID, f"/proc/{ME}/ns/net")
     with pytest.raises(LocalError, match="there is no container"):
         find(ID[:8])
 
@@ -212,7 +212,7 @@ def test_nerdctl_names_its_containers(machine: Path) -> None:
     task = machine / "tasks" / "default" / ID
     task.mkdir(parents=True)
     (task / "init.pid").write_text(f"{ME}\n")
-    assert find("web") == Target(ID, f"/proc/{ME}/ns/net")
+    assert find("web") == ContainerTarget(ID, f"/proc/{ME}/ns/net")
 
 
 def test_an_ambiguous_id_prefix_is_rejected(machine: Path) -> None:
@@ -239,7 +239,7 @@ def test_podman_is_asked_by_its_command_where_it_has_no_socket(machine: Path, mo
     podman.write_text(f"#!/bin/sh\n[ \"$3\" = web ] || exit 125\ncat <<'EOF'\n{json.dumps(described)}\nEOF\n")
     podman.chmod(0o755)
     monkeypatch.setenv("PATH", str(machine), prepend=":")
-    assert find("web") == Target(ID, f"/proc/{ME}/ns/net", "web", "/etc/hosts")
+    assert find("web") == ContainerTarget(ID, f"/proc/{ME}/ns/net", "web", "/etc/hosts")
     with pytest.raises(LocalError, match="there is no container"):
         find("other")
 

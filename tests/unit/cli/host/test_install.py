@@ -64,7 +64,7 @@ def test_join_reads_the_token_and_writes_the_received_settings(
 ) -> None:
     done = join(tmp_path, stdin, "--join", "h1", "h2")
     assert (done.exit_code, asked) == (0, [("h1", TOKEN)])
-    assert files.router_words(tmp_path)[-3:] == ["h1", "h2", "192.0.2.9"]
+    assert files.router_arguments(tmp_path)[-3:] == ["h1", "h2", "192.0.2.9"]
     assert "secret" not in done.output
     assert TOKEN not in done.output
 
@@ -141,7 +141,7 @@ def test_without_a_router_a_named_peer_waits_for_the_next_start(
 def test_a_member_of_another_network_does_not_join(router: FakeControl) -> None:
     membership = find_membership(Client(), Path("/nonexistent"))
     assert membership is not None
-    assert membership.me == router.the_report["Router"]["Name"]
+    assert membership.local_peer == router.the_report["Router"]["Name"]
     membership.require_peer(router.the_report["Router"]["Peers"][1]["Name"], "h2")
     with pytest.raises(LocalError, match=r"belongs to another network than h9.*weave reset"):
         membership.require_peer(INVITER, "h9")
@@ -163,4 +163,4 @@ def test_a_stopped_member_joins_only_its_own_network(
 def test_a_host_that_left_its_network_forgets_the_old_peers(asked: list[tuple[str, str]], tmp_path: Path) -> None:
     join(tmp_path, TOKEN, "--join", "old")
     join(tmp_path, TOKEN, "--join", " new ")
-    assert files.router_words(tmp_path)[1:] == ["new", "192.0.2.9"]
+    assert files.router_arguments(tmp_path)[1:] == ["new", "192.0.2.9"]

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.api.fake import report
 from weave.api.report import Report
-from weave.api.text.status import render_part
+from weave.api.text.status import render_status_page
 from weave.cli.status.pages import PAGES, render_page
 from weave.cli.tables import Cell, Screen
 from weave.net.crypt.capability import _failure_reason
@@ -138,4 +138,4 @@ def test_connections_to_other_clusters_are_listed_with_their_cluster() -> None:
         {**state["Router"]["Connections"][0], "NickName": "e1", "Attrs": {"cluster": "east"}}
     ]
     assert "e1 (east)" in render_page(state, "connections", PLAIN)
-    assert "(e1) cluster=east" in render_part(state, "connections")
+    assert "(e1) cluster=east" in render_status_page(state, "connections")

@@ -9,7 +9,7 @@ import trio
 
 from tests.cni_requests import encode_request
 from weave.cni.plan import CniSettings
-from weave.cni.request import Request
+from weave.cni.request import RawCniRequest
 from weave.controllers.cni.net import NetPlugin
 from weave.controllers.cni.readiness import Readiness
 from weave.controllers.cni.server import CniServer
@@ -51,7 +51,7 @@ def answer(verb: str, *, is_guarded: bool) -> tuple[int, Any]:
         "CNI_IFNAME": "eth0",
         "CNI_PATH": "/opt/cni/bin",
     }
-    body = encode_request(Request(environment, json.dumps(CONF).encode()))
+    body = encode_request(RawCniRequest(environment, json.dumps(CONF).encode()))
     status, messages = trio.run(CniServer({"weave-net": plugin}, lambda *_: None).answer, "weave-net", body)
     return status, json.loads(messages or "{}").get("code")
 

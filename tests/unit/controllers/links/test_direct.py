@@ -7,7 +7,7 @@ import pytest
 
 from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.adopted_entries import AdoptedEntries
-from weave.controllers.links.direct import DIRECT, DirectPaths, candidate, offer, shown
+from weave.controllers.links.direct import DIRECT, DirectPaths, candidate, encode_subnets, with_direct_state
 from weave.controllers.links.underlay import LinkDecision, degrade
 from weave.mesh.views import PeerView
 from weave.names import PeerName
@@ -40,7 +40,7 @@ def peer(**features: object) -> PeerView:
 
 
 def test_hosts_that_both_allow_it_are_tried() -> None:
-    found = candidate(peer(**{DIRECT: offer([LAN], [RANGE])}), PLAIN, [LAN], [RANGE])
+    found = candidate(peer(**{DIRECT: encode_subnets([LAN], [RANGE])}), PLAIN, [LAN], [RANGE])
     assert found == DirectPeer(THERE, (LAN,), (LAN,), is_reachable=True)
 
 
@@ -49,9 +49,9 @@ def test_hosts_that_both_allow_it_are_tried() -> None:
     [
         ({}, PLAIN, "no --direct-subnets"),
         ({DIRECT: True}, PLAIN, "no --direct-subnets"),
-        ({DIRECT: offer([LAN], [RANGE])}, SEALED, "--trusted-subnets"),
-        ({DIRECT: offer([LAN], [RANGE])}, FAILED, "plain VXLAN"),
-        ({DIRECT: offer([LAN], [OTHER_RANGE])}, PLAIN, "--ipalloc-range"),
+        ({DIRECT: encode_subnets([LAN], [RANGE])}, SEALED, "--trusted-subnets"),
+        ({DIRECT: encode_subnets([LAN], [RANGE])}, FAILED, "plain VXLAN"),
+        ({DIRECT: encode_subnets([LAN], [OTHER_RANGE])}, PLAIN, "--ipalloc-range"),
         ({DIRECT: {"subnets": 5, "ranges": ["nonsense"]}}, PLAIN, "--ipalloc-range"),
     ],
 )
@@ -61,15 +61,15 @@ def test_all_others_keep_their_link_and_the_reason_is_known(
     why_not = candidate(peer(**features), link, [LAN], [RANGE])
     assert isinstance(why_not, str)
     assert says in why_not
-    assert shown(link, why_not).mode == link.mode
-    assert shown(link, why_not).reason == f"{link.reason}; not direct: {why_not}"
+    assert with_direct_state(link, why_not).mode == link.mode
+    assert with_direct_state(link, why_not).reason == f"{link.reason}; not direct: {why_not}"
 
 
 def test_a_direct_link_is_reported_as_such() -> None:
-    assert shown(PLAIN, "").mode == MODE_DIRECT
-    assert shown(PLAIN, None) == PLAIN
+    assert with_direct_state(PLAIN, "").mode == MODE_DIRECT
+    assert with_direct_state(PLAIN, None) == PLAIN
     nothing = LinkDecision(NAME, "h2", MODE_NONE, None, "no sleeve")
-    assert shown(nothing, "it is not there") == nothing
+    assert with_direct_state(nothing, "it is not there") == nothing
 
 
 def test_inherited_endpoints_of_an_unknown_host_are_not_passed_on() -> None:

@@ -20,7 +20,7 @@ def groups(*reporting: PeerName, group: Mac = GROUP, member: PeerName = H2) -> G
     made = GroupDirectory()
     made.set_reporting(reporting or PEERS, 0.0)
     made.receivers(PEERS, 0.0)
-    assert made.claim(member, group, holds=True)
+    assert made.set_membership(member, group, is_member=True)
     assert made.receivers(PEERS, NOW) == {}, "a fresh group goes to all"
     return made
 
@@ -36,9 +36,9 @@ def test_a_group_goes_to_members_alone_once_it_is_known_for_a_while() -> None:
 def test_a_late_member_is_served_as_soon_as_it_is_known() -> None:
     made = groups()
     made.receivers(PEERS, LATER)
-    made.claim(H3, GROUP, holds=True)
+    made.set_membership(H3, GROUP, is_member=True)
     assert made.receivers(PEERS, LATER) == {}, "all are members"
-    made.claim(H2, GROUP, holds=False)
+    made.set_membership(H2, GROUP, is_member=False)
     assert made.receivers(PEERS, LATER) == {GROUP: {H3}}
 
 
@@ -52,7 +52,7 @@ def test_a_group_with_members_on_this_host_alone_stays_here() -> None:
 def test_a_group_without_members_is_flooded_again() -> None:
     made = groups()
     made.receivers(PEERS, LATER)
-    made.claim(H2, GROUP, holds=False)
+    made.set_membership(H2, GROUP, is_member=False)
     assert made.receivers(PEERS, LATER) == {}
 
 
@@ -76,7 +76,7 @@ def test_a_reconnected_host_receives_all_groups_until_it_publishes() -> None:
 
 def test_a_host_with_a_router_of_multicast_gets_everything() -> None:
     made = groups()
-    made.claim(H3, ALL_GROUPS, holds=True)
+    made.set_membership(H3, ALL_GROUPS, is_member=True)
     assert made.receivers(PEERS, LATER) == {}
 
 
@@ -84,4 +84,4 @@ def test_a_host_with_a_router_of_multicast_gets_everything() -> None:
     "key", [b"", b"\1", bytes(6), bytes(7), bytes.fromhex("01005e0000fb"), bytes.fromhex("020000000001")]
 )
 def test_nonsense_is_refused(key: bytes) -> None:
-    assert not GroupDirectory().claim(H2, key, holds=True)
+    assert not GroupDirectory().set_membership(H2, key, is_member=True)

@@ -2,7 +2,13 @@
 
 from math import inf
 
-from weave.controllers.links.relays import REFRESH_S, RELAYS_PER_PEER, REQUEST_TTL_S, Standby, unreached
+from weave.controllers.links.relays import (
+    REFRESH_S,
+    RELAYS_PER_PEER,
+    REQUEST_TTL_S,
+    StandbySessions,
+    peers_needing_relay,
+)
 from weave.names import PeerName
 from weave.net import PeerStatus
 
@@ -12,12 +18,12 @@ CUT, *OTHERS = PEERS
 
 def test_those_that_both_ends_are_connected_with_come_first() -> None:
     between = frozenset(OTHERS[3:5])
-    assert Standby().choose({CUT: between}, OTHERS, 0.0) == sorted(between)
-    assert Standby().choose({CUT: frozenset()}, OTHERS, 0.0) == OTHERS[:RELAYS_PER_PEER]
+    assert StandbySessions().choose({CUT: between}, OTHERS, 0.0) == sorted(between)
+    assert StandbySessions().choose({CUT: frozenset()}, OTHERS, 0.0) == OTHERS[:RELAYS_PER_PEER]
 
 
 def test_helpers_are_asked_once_and_again_after_a_while() -> None:
-    standby = Standby()
+    standby = StandbySessions()
     asked = standby.choose({CUT: frozenset()}, OTHERS, 0.0)
     assert standby.choose({CUT: frozenset()}, OTHERS, 1.0) == []
     assert standby.peers(1.0) == set(asked)
@@ -26,21 +32,21 @@ def test_helpers_are_asked_once_and_again_after_a_while() -> None:
 
 
 def test_a_helper_that_comes_later_is_asked_at_once() -> None:
-    standby = Standby()
+    standby = StandbySessions()
     standby.choose({CUT: frozenset()}, OTHERS[:1], 0.0)
     assert standby.choose({CUT: frozenset()}, OTHERS[:2], 1.0) == OTHERS[1:2]
 
 
 def test_no_standby_is_requested_while_no_peer_is_partitioned() -> None:
-    standby = Standby()
+    standby = StandbySessions()
     standby.choose({CUT: frozenset()}, OTHERS, 0.0)
     assert standby.choose({}, OTHERS, 1.0) == []
     assert (standby.peers(1.0), standby.deadline()) == (frozenset(), inf)
 
 
 def test_a_client_is_helped_for_a_while() -> None:
-    standby = Standby()
-    standby.asked(CUT, 5.0)
+    standby = StandbySessions()
+    standby.record_request(CUT, 5.0)
     assert standby.peers(6.0) == {CUT}
     assert standby.deadline() == 5.0 + REQUEST_TTL_S
     assert standby.peers(5.0 + REQUEST_TTL_S) == frozenset()
@@ -58,8 +64,10 @@ def test_help_is_needed_towards_those_that_the_sleeve_does_not_find_or_finds_thr
         relayed: status(established=True, helper=str(direct)),
         elsewhere: status(established=False),
     }
-    assert unreached([direct, silent, relayed, unknown], statuses) == {silent, relayed}
+    assert peers_needing_relay([direct, silent, relayed, unknown], statuses) == {silent, relayed}
 
 
 def test_an_idle_link_needs_no_standby_relay() -> None:
-    assert not unreached(PEERS[:1], {PEERS[0]: PeerStatus("", True, None, None, 0.0, 0, 0, 0, "relay", idle=True)})
+    assert not peers_needing_relay(
+        PEERS[:1], {PEERS[0]: PeerStatus("", True, None, None, 0.0, 0, 0, 0, "relay", idle=True)}
+    )

@@ -6,7 +6,7 @@ import pytest
 
 from weave.addresses import host_of
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
-from weave.controllers.links.underlay import Ability, PeerUnderlay, decide_link, is_translated
+from weave.controllers.links.underlay import LinkCapabilities, PeerUnderlay, decide_link, is_behind_nat
 from weave.names import PeerName
 
 HERE = ip_address("192.0.2.1")
@@ -22,18 +22,18 @@ def peer(**changes):
         "connected_from": THERE,
         "advertised": (THERE,),
         "encrypts": True,
-        "trusts_us": True,
+        "trusts_local_host": True,
         "trusted_subnets": (LAN,),
         "sleeve": True,
     }
     return PeerUnderlay(**{**given, **changes})
 
 
-ABLE = Ability(sleeve=True)
+ABLE = LinkCapabilities(sleeve=True)
 
 
 def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
-    return decide_link(peer_, encrypts=encrypts, trusted_subnets=trusted, own_addresses=own, ability=ability)
+    return decide_link(peer_, encrypts=encrypts, trusted_subnets=trusted, own_addresses=own, capabilities=ability)
 
 
 @pytest.mark.parametrize(
@@ -42,13 +42,17 @@ def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
         (decide(peer()), MODE_VXLAN, "both ends trust"),
         (decide(peer(), trusted=()), MODE_SLEEVE, "not in --trusted-subnets of this host"),
         (decide(peer(), trusted=(ELSEWHERE,)), MODE_SLEEVE, "not in --trusted-subnets of this host"),
-        (decide(peer(trusts_us=False)), MODE_SLEEVE, "of that peer"),
+        (decide(peer(trusts_local_host=False)), MODE_SLEEVE, "of that peer"),
         (decide(peer(encrypts=False), encrypts=False, trusted=()), MODE_VXLAN, "no password"),
-        (decide(peer(encrypts=True, trusts_us=False), encrypts=False), MODE_SLEEVE, "of that peer"),
+        (decide(peer(encrypts=True, trusts_local_host=False), encrypts=False), MODE_SLEEVE, "of that peer"),
         (decide(peer(encrypts=False), encrypts=True, trusted=()), MODE_SLEEVE, "of this host"),
-        (decide(peer(connected_from=None, trusts_us=None)), MODE_VXLAN, "both ends trust"),
-        (decide(peer(connected_from=None, trusts_us=None, trusted_subnets=(ELSEWHERE,))), MODE_SLEEVE, "of that peer"),
-        (decide(peer(connected_from=None, trusts_us=None, trusted_subnets=())), MODE_SLEEVE, "of that peer"),
+        (decide(peer(connected_from=None, trusts_local_host=None)), MODE_VXLAN, "both ends trust"),
+        (
+            decide(peer(connected_from=None, trusts_local_host=None, trusted_subnets=(ELSEWHERE,))),
+            MODE_SLEEVE,
+            "of that peer",
+        ),
+        (decide(peer(connected_from=None, trusts_local_host=None, trusted_subnets=())), MODE_SLEEVE, "of that peer"),
         (decide(peer(connected_from=None, advertised=())), MODE_SLEEVE, "no underlay address"),
         (
             decide(peer(connected_from=None, advertised=(ip_address("2001:db8::2"),))),
@@ -66,7 +70,7 @@ def test_plain_traffic_needs_trust_on_both_ends_once_a_password_is_set(case, mod
     ("case", "says"),
     [
         (decide(peer(sleeve=False), trusted=()), "that peer has no TAP devices"),
-        (decide(peer(), trusted=(), ability=Ability(sleeve=False)), "this host has no TAP devices"),
+        (decide(peer(), trusted=(), ability=LinkCapabilities(sleeve=False)), "this host has no TAP devices"),
         (decide(peer(connected_from=None, advertised=(), sleeve=False)), "no underlay address"),
     ],
 )
@@ -79,8 +83,11 @@ def test_where_an_end_has_no_sleeve_nothing_is_sent(case, says):
     ("case", "says"),
     [
         (decide(peer(vxlan=False)), "VXLAN is switched off on that peer"),
-        (decide(peer(), ability=Ability(sleeve=True, vxlan=False)), "VXLAN is switched off on this host"),
-        (decide(peer(encrypts=False), encrypts=False, ability=Ability(sleeve=True, vxlan=False)), "off on this host"),
+        (decide(peer(), ability=LinkCapabilities(sleeve=True, vxlan=False)), "VXLAN is switched off on this host"),
+        (
+            decide(peer(encrypts=False), encrypts=False, ability=LinkCapabilities(sleeve=True, vxlan=False)),
+            "off on this host",
+        ),
     ],
 )
 def test_either_operator_can_insist_on_the_sleeve(case, says):
@@ -114,16 +121,16 @@ GATEWAY = ip_address("203.0.113.1")
     ("case", "translated"),
     [
         (peer(), False),
-        (peer(sees_us=HERE), False),
+        (peer(observed_address=HERE), False),
         (peer(connected_from=GATEWAY), True),
-        (peer(sees_us=GATEWAY), True),
+        (peer(observed_address=GATEWAY), True),
         (peer(connected_from=None, advertised=()), False),
         (peer(connected_from=GATEWAY, advertised=()), False),
     ],
 )
 def test_translation_is_noticed_by_both_ends(case, translated):
-    assert is_translated(case, (HERE,)) == translated
+    assert is_behind_nat(case, (HERE,)) == translated
 
 
 def test_a_host_with_no_known_local_address_reports_no_nat():
-    assert not is_translated(peer(sees_us=HERE), ())
+    assert not is_behind_nat(peer(observed_address=HERE), ())

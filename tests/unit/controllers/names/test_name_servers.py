@@ -1,6 +1,6 @@
 from ipaddress import ip_address
 
-from weave.controllers.names.name_servers import MAX_SERVERS, RESTART_S, RETURNED_S, RecentPeers, next_in_turn
+from weave.controllers.names.name_servers import MAX_SERVERS, RESTART_S, RETURNED_S, RecentPeers, next_servers
 from weave.names import PeerName
 
 A, B, C = (PeerName(f"7a:00:00:00:00:0{number}") for number in (1, 2, 3))
@@ -32,10 +32,10 @@ def test_a_reconnected_peer_is_queried_again_once_its_names_are_synced() -> None
 
 def test_each_host_queries_its_successors() -> None:
     servers = {A: ip_address("10.32.0.1"), B: ip_address("10.32.0.2"), C: ip_address("10.32.0.3")}
-    assert next_in_turn(servers, B) == [servers[C], servers[A]]
-    assert next_in_turn(servers, C) == [servers[A], servers[B]]
+    assert next_servers(servers, B) == [servers[C], servers[A]]
+    assert next_servers(servers, C) == [servers[A], servers[B]]
 
 
 def test_the_list_of_hosts_is_bounded() -> None:
     servers = {PeerName(f"7a:00:00:00:01:{number:02x}"): ip_address(number) for number in range(100)}
-    assert len(next_in_turn(servers, A)) == MAX_SERVERS
+    assert len(next_servers(servers, A)) == MAX_SERVERS

@@ -26,8 +26,8 @@ from weave.controllers.links.linked_peers import LinkedPeers
 from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.clusters import controller
-from weave.features.clusters.controller import ClusterHost, Clusters
-from weave.features.clusters.exchange import Imports
+from weave.features.clusters.controller import ClusterDependencies, Clusters
+from weave.features.clusters.exchange import ImportTargets
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.features.diagnosis.trace.endpoints import find_pairs
@@ -84,14 +84,14 @@ class Host:
             decode_cluster(cluster),
             [ip_network("10.32.0.0/11")],
             [address_of(peer.mesh) for peer in cluster_peers],
-            ClusterHost(
+            ClusterDependencies(
                 self.me,
                 mesh,
                 self.inter,
                 store,
                 Persister(store),
                 self.linked,
-                Imports(self.endpoints, self.record_store, lambda _: None, lambda: None),
+                ImportTargets(self.endpoints, self.record_store, lambda _: None, lambda: None),
                 self.routes,
                 lambda address: "back" if address in ISOLATED else "",
                 lambda _: self.host_routes,

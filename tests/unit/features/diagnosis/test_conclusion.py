@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.api.fake import a_trace
 from weave.api.check import PacketsReport, PathReport
-from weave.api.text.check import tried
+from weave.api.text.check import probe_lines
 from weave.api.trace import StepReport, step
 from weave.features.diagnosis.conclusion import compare_ping_with_ports, path_report, tolerate_denials
 from weave.features.diagnosis.findings.packets import PROXY, SIZE
@@ -201,7 +201,7 @@ def test_quality_is_the_evidence_where_its_cause_is_known() -> None:
 
 
 LOST_PINGS = step("quality", "broken", "90% of the packets are lost", "check the NICs", seen="6 of 60")
-LARGE_PASS, LARGE_LOST = step(SIZE, "ok", "segments pass"), step(SIZE, "broken", "lost", "check the MTU", seen="1398")
+LARGE_PASS, LARGE_LOST = (step(SIZE, "ok", "segments pass"), step(SIZE, "broken", "lost", "check the MTU", seen="1398"))
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_a_trace_does_not_repeat_or_contradict_the_dns_queries() -> None:
 
 
 def test_a_blocked_ping_is_not_shown_as_a_loss() -> None:
-    assert list(tried(path(OPEN, sent("icmp", 0))))[2:] == [
+    assert list(probe_lines(path(OPEN, sent("icmp", 0))))[2:] == [
         "  icmp: no reply; network policy or a firewall may block ping"
     ]
 
@@ -252,6 +252,6 @@ def test_a_link_that_carries_nothing_is_one_finding_for_both_directions() -> Non
 
 
 def test_packets_that_were_lost_at_the_same_place_are_shown_once() -> None:
-    lines = list(tried(path(SHUT, sent("icmp", 0))))
+    lines = list(probe_lines(path(SHUT, sent("icmp", 0))))
     assert [line for line in lines if "SEEN AT" in line] == ["    SEEN AT       PROBES  REPLIES"]
     assert lines[-1] == "  icmp: lost at the same place"

@@ -1,6 +1,6 @@
 """The rules and packets by which a container's DNS queries come to the router."""
 
-from weave.features.docker.dns_ruleset import interception, query_in, reply_packet
+from weave.features.docker.dns_ruleset import intercept_transaction, query_in, reply_packet
 from weave.netlink.codec import KernelReply, Message, frame
 from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table
 from weave.netlink.packet_queue import QueuedPacket, accept_packet, queued_packets
@@ -30,9 +30,9 @@ def test_what_is_no_udp_packet_carries_no_query() -> None:
 
 
 def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
-    messages = interception(by_iptables=False)
+    messages = intercept_transaction(by_iptables=False)
     assert NFT_QUEUE in messages[-2].body
-    assert b"NFQUEUE" in interception(by_iptables=True)[-2].body
+    assert b"NFQUEUE" in intercept_transaction(by_iptables=True)[-2].body
     rules = [message for message in messages if message.kind & 0xFF == NFT_MSG_NEWRULE]
     assert {changed_table(KernelReply(rule.kind, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
 

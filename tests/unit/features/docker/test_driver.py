@@ -109,7 +109,7 @@ def made(
     )
     networks.on_changed.subscribe(addresses.update_exclusions)
     return DockerDriver(
-        me=ME,
+        local_peer=ME,
         daemon=daemon,
         address_manager=home.address_manager,
         containers=home.containers,

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from store import MemoryStore
-from weave.cni.extra import ExtraInterface, read_extra
+from weave.cni.extra import SecondaryInterface, read_secondary_interface
 from weave.cni.reading import Fields
 from weave.controllers.containers.leases import namespace_at
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.extra_networks import LABEL, TABLE, SecondaryNetworks
-from weave.features.networks.records import ExtraRecord, Place
+from weave.features.networks.records import AttachTarget, SecondaryRecord
 
 CONTAINER = "c0ffee12" * 8
 
@@ -37,13 +37,13 @@ class FakeExtras:
     """Interfaces of containers that never end."""
 
     def __init__(self) -> None:
-        self.made: list[ExtraRecord] = []
+        self.made: list[SecondaryRecord] = []
 
-    def records(self) -> Sequence[ExtraRecord]:
+    def records(self) -> Sequence[SecondaryRecord]:
         return self.made
 
-    async def add(self, place: Place, desired: Sequence[ExtraInterface]) -> None:
-        self.made += [ExtraRecord(place, extra, namespace_at(place.netns), 1) for extra in desired]
+    async def add(self, place: AttachTarget, desired: Sequence[SecondaryInterface]) -> None:
+        self.made += [SecondaryRecord(place, extra, namespace_at(place.netns), 1) for extra in desired]
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ async def start(directory: Path, label: str | None) -> FakeExtras:
 
 async def test_label_selects_networks_once(directory: Path) -> None:
     made = (await start(directory, "lan@cam0, san")).made
-    assert [(record.place.container, record.extra.interface, record.extra.network) for record in made] == [
+    assert [(record.target.container, record.request.interface, record.request.network) for record in made] == [
         (CONTAINER, "cam0", "lan"),
         (CONTAINER, "net2", "san"),
     ]
@@ -91,7 +91,7 @@ async def test_mistake_is_logged(directory: Path, label: str, fragment: str, cap
 
 
 async def test_what_was_attached_by_hand_returns_until_it_is_detached(directory: Path) -> None:
-    extra = read_extra(Fields({"interface": "net1", "configuration": {"name": "lan", "type": "macvlan"}}))
+    extra = read_secondary_interface(Fields({"interface": "net1", "configuration": {"name": "lan", "type": "macvlan"}}))
 
     async def started(store: MemoryStore, extras: FakeExtras) -> Any:
         made: Any = SecondaryNetworks(store, FakeEngine(None), extras, directory)  # type: ignore[arg-type]
@@ -102,7 +102,7 @@ async def test_what_was_attached_by_hand_returns_until_it_is_detached(directory:
     store, extras = MemoryStore(), FakeExtras()
     secondary_networks = await started(store, extras)
     for container in (CONTAINER, "blue"):
-        await secondary_networks.attached(ExtraRecord(Place(container, ""), extra, "", 1))
+        await secondary_networks.attached(SecondaryRecord(AttachTarget(container, ""), extra, "", 1))
     extras = FakeExtras()
     secondary_networks = await started(store, extras)
     assert [record.key for record in extras.made] == [(CONTAINER, "net1")]

@@ -56,7 +56,9 @@ async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one
 ) -> None:
     async with running_driver() as (home, engine, driver):
         engine.containers = [listed("web"), listed("new", state="created")]
-        await driver._addresses.remember("web", [[next(iter(home.address_manager.ipam.owned().values()))[0] + 4]])
+        await driver._addresses.store_addresses(
+            "web", [[next(iter(home.address_manager.ipam.owned().values()))[0] + 4]]
+        )
         assert (await join(driver))[0] != "10.32.0.5/24"
         engine.locked = {"web"}
         assert (await join(driver, OTHER))[0] == "10.32.0.5/24"
@@ -65,8 +67,10 @@ async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one
 async def test_a_dual_stack_container_outside_all_networks_can_be_recorded(autojump_clock: MockClock) -> None:
     async with running_driver() as (_, engine, driver):
         engine.containers = [listed("web")]
-        await driver._addresses.remember("web", [[parse_interface("fd00:99::2/64"), parse_interface("10.99.0.2/24")]])
-        assert "web" in driver._addresses._last
+        await driver._addresses.store_addresses(
+            "web", [[parse_interface("fd00:99::2/64"), parse_interface("10.99.0.2/24")]]
+        )
+        assert "web" in driver._addresses._previous_addresses
 
 
 async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: MockClock) -> None:
@@ -160,7 +164,7 @@ async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_pre
     async with running_driver() as (_, engine, driver):
         addresses = driver._addresses
         for name, address in (("web", "10.32.0.5/24"), ("db", "10.32.0.6/24")):
-            await addresses.remember(name, [[parse_interface(address)]])
+            await addresses.store_addresses(name, [[parse_interface(address)]])
         engine.containers, engine.is_silent = [listed("web"), listed("db")], True
         driver._daemon.is_serving = lambda: not engine.is_silent
         assert DEFERRED in str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Err"])

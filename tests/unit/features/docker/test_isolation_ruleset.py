@@ -4,10 +4,10 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 from weave.addresses import IPNetwork
-from weave.features.docker.isolation_ruleset import Host, is_isolated, isolation_tables, outermost
+from weave.features.docker.isolation_ruleset import IsolationHost, is_isolated, isolation_tables, outermost
 
 FRONT, BACK = ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")
-HOST = Host("weave", "02:00:00:00:00:01")
+HOST = IsolationHost("weave", "02:00:00:00:00:01")
 
 
 def test_nested_subnets_are_isolated_as_one() -> None:

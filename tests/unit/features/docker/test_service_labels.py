@@ -60,8 +60,8 @@ async def test_a_label_defines_a_service_in_each_network_of_the_container() -> N
     label, networks = "shop 80:8080 http:/health", map(parse_network, ("10.40.1.0/24", "10.40.2.0/24"))
     desired = (parse_label(label), list(map(AnyInSubnet, networks)))
     assert await start(label) == [desired, desired]
-    assert desired[0].has_member((), policy_labels({LABEL: label}))
-    assert not desired[0].has_member((), policy_labels({LABEL: "shop2 80"}))
+    assert desired[0].has_backend((), policy_labels({LABEL: label}))
+    assert not desired[0].has_backend((), policy_labels({LABEL: "shop2 80"}))
 
 
 async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:

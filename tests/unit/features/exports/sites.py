@@ -19,14 +19,14 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.dns.labels import labels_of
 from weave.features.exports.addresses import ClusterSetIps
-from weave.features.exports.controller import ExportHost, Exports
+from weave.features.exports.controller import ExportDependencies, Exports
 from weave.ipam import Allocators
 from weave.ipam.bootstrap.modes import Consensus
 from weave.kube.exports.controller import ServiceExports
 from weave.kube.informer import Informer
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import read_node
-from weave.kube.reflector import Synced, Upsert
+from weave.kube.reflector import InitialListDone, Upsert
 
 NAME = "web.shop.svc.clusterset.local"
 HTTP = {"name": "http", "protocol": "TCP", "port": 80}
@@ -59,7 +59,7 @@ class Router(Host):
             self.ipam.others_use,
         )
         self.exports = Exports(
-            ExportHost(
+            ExportDependencies(
                 self.me,
                 local,
                 local.ranges,
@@ -137,7 +137,7 @@ class Site(Router):
 
     async def run_agent(self):
         nodes = Informer(read_node)
-        await nodes.apply([Upsert("n1", {"metadata": {"name": "n1"}}), Synced()])
+        await nodes.apply([Upsert("n1", {"metadata": {"name": "n1"}}), InitialListDone()])
         async with asking(self.api) as (_, client):
             self.agent = ServiceExports(
                 self.clusters.state.local.name, "n1", client, random.Random(1), InProcessClient(self.exports), nodes

@@ -7,7 +7,7 @@ import pytest
 
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.exports import state
-from weave.features.exports.gossip import EXPORTS, Backend, Export, Port, read_export
+from weave.features.exports.gossip import EXPORTS, Export, ExportedBackend, ExportedPort, read_export
 from weave.features.exports.state import ClusterSet, dns_data, merge, pools
 from weave.wire import WireError, unpack
 
@@ -15,11 +15,11 @@ WEST, EAST = decode_cluster("west 10.32.0.0/13"), decode_cluster("east 10.40.0.0
 ADDRESSES = {"w1": "10.32.0.1", "w2": "10.32.0.2", "e1": "10.40.0.1", "e2": "10.40.0.2"}
 HOSTS = ClusterSet("w1", {"w1": WEST, "w2": WEST, "e1": EAST, "e2": EAST}, frozenset(ADDRESSES))
 CUT_OFF = replace(HOSTS, reachable=frozenset({"w1", "w2"}), unreachable_clusters=frozenset({EAST}))
-HTTP, VIP = Port("http", "tcp", 80), ip_address("10.32.9.9")
+HTTP, VIP = ExportedPort("http", "tcp", 80), ip_address("10.32.9.9")
 
 
 def export(host, ports=(HTTP,), **fields):
-    return Export(ports, backends=(Backend(ip_address(ADDRESSES[host]), "", (8080,) * len(ports)),), **fields)
+    return Export(ports, backends=(ExportedBackend(ip_address(ADDRESSES[host]), "", (8080,) * len(ports)),), **fields)
 
 
 def serving(entries, hosts=HOSTS):
@@ -32,7 +32,12 @@ def serving(entries, hosts=HOSTS):
 
 
 def test_a_backend_serves_only_the_ports_that_its_cluster_exports():
-    newer = (Port("http", "tcp", 81), Port("web", "tcp", 80), Port("tls", "tcp", 443), Port("s", "sctp", 9))
+    newer = (
+        ExportedPort("http", "tcp", 81),
+        ExportedPort("web", "tcp", 80),
+        ExportedPort("tls", "tcp", 443),
+        ExportedPort("s", "sctp", 9),
+    )
     entries = {"w1": export("w1", created=1), "e1": export("e1", newer, created=2)}
     assert merge("shop/web", entries, HOSTS).settings.ports == (HTTP, *newer[2:])
     assert serving(entries) == {80: "w1 e1", 443: "e1"}
@@ -86,7 +91,7 @@ def test_the_ports_and_backends_of_an_import_are_bounded(monkeypatch):
     service = merge(
         "shop/web",
         {
-            host: export(host, tuple(Port("", "tcp", first + n) for n in range(32)))
+            host: export(host, tuple(ExportedPort("", "tcp", first + n) for n in range(32)))
             for host, first in (("w1", 100), ("e1", 200))
         },
         HOSTS,

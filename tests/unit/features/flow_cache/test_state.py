@@ -7,7 +7,7 @@ import pytest
 
 from weave.features.flow_cache import state
 from weave.features.flow_cache.activity import BUSY_PACKETS
-from weave.features.flow_cache.state import Admitted, Flow, Qdiscs, Target, Usage
+from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, ForwardTarget, Qdiscs
 from weave.net.bridge.ports import BridgePorts
 from weave.net.containers.registry import VethRecord
 from weave.net.model import SLEEVE, Attachment
@@ -27,8 +27,8 @@ def address(number: int) -> bytes:
     return bytes([10, 32, 0, number])
 
 
-def flow(port: int, source: int, destination: int) -> Flow:
-    return Flow(port, mac(source), mac(destination), address(source), address(destination), state.TCP, 40000, 80)
+def flow(port: int, source: int, destination: int) -> BridgedFlow:
+    return BridgedFlow(port, mac(source), mac(destination), address(source), address(destination), state.TCP, 40000, 80)
 
 
 PORTS = BridgePorts(
@@ -48,13 +48,13 @@ PORTS = BridgePorts(
 @pytest.mark.parametrize(
     ("proposed", "target"),
     [
-        (flow(WEB, WEB, DB), Target(DB, False, None)),
-        (flow(WEB, WEB, FAR), Target(VXLAN, True, VTEP)),
-        (flow(VXLAN, FAR, WEB), Target(WEB, False, VTEP)),
-        (flow(WEB, WEB, FAR6), Target(VXLAN6, True, None)),
+        (flow(WEB, WEB, DB), ForwardTarget(DB, False, None)),
+        (flow(WEB, WEB, FAR), ForwardTarget(VXLAN, True, VTEP)),
+        (flow(VXLAN, FAR, WEB), ForwardTarget(WEB, False, VTEP)),
+        (flow(WEB, WEB, FAR6), ForwardTarget(VXLAN6, True, None)),
     ],
 )
-def test_a_flow_between_known_endpoints_is_admitted(proposed: Flow, target: Target) -> None:
+def test_a_flow_between_known_endpoints_is_admitted(proposed: BridgedFlow, target: ForwardTarget) -> None:
     assert state.target_of(proposed, target.port, PORTS, NO_QDISCS) == target
 
 
@@ -72,7 +72,7 @@ def test_a_flow_between_known_endpoints_is_admitted(proposed: Flow, target: Targ
         pytest.param(flow(VXLAN, FAR, FAR6), VXLAN6, id="transit"),
     ],
 )
-def test_other_flows_are_not_admitted(proposed: Flow, egress: int) -> None:
+def test_other_flows_are_not_admitted(proposed: BridgedFlow, egress: int) -> None:
     assert state.target_of(proposed, egress, PORTS, NO_QDISCS) is None
 
 
@@ -82,11 +82,11 @@ def test_a_flow_through_a_port_with_a_qdisc_is_not_admitted(qdisc: Qdisc) -> Non
 
 
 def test_a_flow_is_retired_when_it_closes_slows_down_or_moves() -> None:
-    new = Admitted(flow(WEB, WEB, FAR), Target(VXLAN, True, VTEP), 0)
-    swept, busy = replace(new, swept_packets=7), Usage(packets=7 + BUSY_PACKETS)
-    assert not state.is_retired(new, Usage(), PORTS, NO_QDISCS)
-    assert not state.is_retired(swept, busy, PORTS, NO_QDISCS)
-    assert state.is_retired(swept, Usage(packets=8), PORTS, NO_QDISCS)
-    assert state.is_retired(swept, busy._replace(is_closed=1), PORTS, NO_QDISCS)
-    assert state.is_retired(swept, busy, PORTS, Qdiscs.of(1, []))
-    assert state.is_retired(swept, busy, replace(PORTS, vteps={mac(FAR): bytes([192, 0, 2, 3])}), NO_QDISCS)
+    new = CachedFlow(flow(WEB, WEB, FAR), ForwardTarget(VXLAN, True, VTEP), 0)
+    swept, busy = replace(new, swept_packets=7), FlowUsage(packets=7 + BUSY_PACKETS)
+    assert not state.should_evict(new, FlowUsage(), PORTS, NO_QDISCS)
+    assert not state.should_evict(swept, busy, PORTS, NO_QDISCS)
+    assert state.should_evict(swept, FlowUsage(packets=8), PORTS, NO_QDISCS)
+    assert state.should_evict(swept, busy._replace(is_closed=1), PORTS, NO_QDISCS)
+    assert state.should_evict(swept, busy, PORTS, Qdiscs.of(1, []))
+    assert state.should_evict(swept, busy, replace(PORTS, vteps={mac(FAR): bytes([192, 0, 2, 3])}), NO_QDISCS)

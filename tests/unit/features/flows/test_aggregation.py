@@ -128,9 +128,9 @@ def test_a_container_keeps_its_name_if_its_dns_record_is_removed_before_its_endp
     made.renamed(ip_address(DB))
     publish(made, rows)
     publish(made, [])
-    assert made.at(ip_address(DB))["Name"] == "db"
+    assert made.endpoint_at(ip_address(DB))["Name"] == "db"
     publish(made, [endpoint("b" * 64, DB)])
-    assert made.at(ip_address(DB))["Name"] == "b" * 12
+    assert made.endpoint_at(ip_address(DB))["Name"] == "b" * 12
 
 
 def test_only_changed_endpoints_are_processed_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -153,7 +153,7 @@ def test_only_changed_endpoints_are_processed_in_batches(monkeypatch: pytest.Mon
     made.renamed(ip_address(OUTSIDE))
     publish(made, [*crowd[1:], endpoint("b" * 64, DB)])
     assert set(asked) == {DB}
-    assert made.at(ip_address(DB))["Name"] == "db"
+    assert made.endpoint_at(ip_address(DB))["Name"] == "db"
 
 
 @pytest.mark.slow

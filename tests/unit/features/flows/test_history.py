@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from weave.api.flows import MAX_SINCE_S, FlowEndReport
+from weave.api.flows import MAX_SINCE_S, FlowEndpointReport
 from weave.features.flows import history_file as files
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNames
@@ -18,14 +18,14 @@ from weave.features.flows.ruleset import TCP
 DAY_S = 86400.0
 
 
-def end(name: str, container: str = "id", address: str = "10.32.0.1") -> FlowEndReport:
+def end(name: str, container: str = "id", address: str = "10.32.0.1") -> FlowEndpointReport:
     return {"Name": name, "Address": address, "NickName": "h1", "ContainerID": container}
 
 
 DB = end("shop/db-0")
 
 
-def flow(client: FlowEndReport, last: float, port: int = 5432) -> HistoryEntry:
+def flow(client: FlowEndpointReport, last: float, port: int = 5432) -> HistoryEntry:
     return HistoryEntry(client, DB, "tcp", port, last)
 
 

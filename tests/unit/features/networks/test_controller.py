@@ -11,14 +11,14 @@ from store import MemoryStore
 from tests.unit.component_warnings import warning_texts
 from weave.addresses import IPAddress, parse_interface
 from weave.api.errors import Conflict
-from weave.cni.errors import CniError, Code
-from weave.cni.extra import ExtraInterface, read_extra
+from weave.cni.errors import CniError, ErrorCode
+from weave.cni.extra import SecondaryInterface, read_secondary_interface
 from weave.cni.reading import Fields
 from weave.cni.request import CniCall
-from weave.cni.result import Interface, Result, ResultAddress
+from weave.cni.result import CniResult, ResultAddress, ResultInterface
 from weave.controllers.cni import delegation
 from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaces
-from weave.features.networks.records import TABLE, Place
+from weave.features.networks.records import TABLE, AttachTarget
 from weave.net.containers.secondary_links import SecondaryLinks
 
 
@@ -33,12 +33,12 @@ class Plugin:
         fragment = f"{verb} {call.interface}"
         self.calls.append(fragment)
         if fragment in self.fails:
-            raise CniError(Code.IO_FAILURE, "the cable is broken")
+            raise CniError(ErrorCode.IO_FAILURE, "the cable is broken")
 
-    async def add(self, call: CniCall) -> Result:
+    async def add(self, call: CniCall) -> CniResult:
         self._note("ADD", call)
-        return Result(
-            (Interface(call.interface, "02:00:00:00:00:01", sandbox=call.netns),),
+        return CniResult(
+            (ResultInterface(call.interface, "02:00:00:00:00:01", sandbox=call.netns),),
             (ResultAddress(parse_interface("192.0.2.5/24"), None, 0),),
         )
 
@@ -48,7 +48,7 @@ class Plugin:
     async def check(self, call: CniCall) -> None:
         self._note("CHECK", call)
 
-    async def collect(self, call: CniCall) -> None:
+    async def garbage_collect(self, call: CniCall) -> None:
         raise AssertionError
 
     async def status(self, call: CniCall) -> None:
@@ -77,7 +77,7 @@ class Host:
         self.gateways: list[tuple[str, Sequence[IPAddress]]] = []
         self.netns = tmp_path / "netns"
         self.netns.write_text("")
-        self.place = Place("c1", str(self.netns), "eth0")
+        self.place = AttachTarget("c1", str(self.netns), "eth0")
         self.extras = self.started()
 
     def started(self) -> SecondaryInterfaces:
@@ -87,9 +87,12 @@ class Host:
         self.gateways.append((interface, gateways))
 
 
-def desired(*interfaces: str, **changes: object) -> list[ExtraInterface]:
+def desired(*interfaces: str, **changes: object) -> list[SecondaryInterface]:
     configuration = {"cniVersion": "1.0.0", "name": "lan", "type": "wire"}
-    return [read_extra(Fields({"interface": name, "configuration": configuration, **changes})) for name in interfaces]
+    return [
+        read_secondary_interface(Fields({"interface": name, "configuration": configuration, **changes}))
+        for name in interfaces
+    ]
 
 
 async def test_interfaces_are_made_in_order_and_removed_in_reverse(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -127,7 +130,7 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
     host.plugin.fails = {"DEL net2"}
     with pytest.raises(CniError, match="net2 in network lan"):
         await again.remove("c1", owner="eth0")
-    assert [record.extra.interface for record in again.records()] == ["net2"], "net1 was tried too"
+    assert [record.request.interface for record in again.records()] == ["net2"], "net1 was tried too"
     assert "cannot remove an interface of container c1: net2 in network lan" in next(
         iter(warning_texts(again.component))
     )
@@ -146,23 +149,23 @@ async def test_a_container_that_started_again_gets_its_interface_again(
     host.netns.unlink()
     new = tmp_path / "new"
     new.write_text("")
-    await host.extras.add(Place("c1", str(new), "eth0"), desired("net1"))
+    await host.extras.add(AttachTarget("c1", str(new), "eth0"), desired("net1"))
     assert host.plugin.calls == ["ADD net1", "DEL net1", "ADD net1"]
 
 
 async def test_requests_do_not_touch_interfaces_of_others(tmp_path: Path, autojump_clock: MockClock) -> None:
     host = Host(tmp_path)
     await host.extras.add(host.place, desired("net1"))
-    await host.extras.add(Place("c1", str(host.netns)), desired("net2"))
+    await host.extras.add(AttachTarget("c1", str(host.netns)), desired("net2"))
     with pytest.raises(Conflict, match="net1 of container c1 exists already"):
-        await host.extras.add(Place("c1", str(host.netns)), desired("net1"))
+        await host.extras.add(AttachTarget("c1", str(host.netns)), desired("net1"))
     await host.extras.remove("c1", owner="")
-    assert [record.extra.interface for record in host.extras.records()] == ["net1"]
+    assert [record.request.interface for record in host.extras.records()] == ["net1"]
 
 
 async def test_a_conflict_names_a_namespace_in_full(tmp_path: Path, autojump_clock: MockClock) -> None:
     host = Host(tmp_path)
-    place = Place("camera-recorder-2", str(host.netns))
+    place = AttachTarget("camera-recorder-2", str(host.netns))
     await host.extras.add(place, desired("net1"))
     with pytest.raises(Conflict, match="container camera-recorder-2 exists already"):
         await host.extras.add(place, desired("net1"))
@@ -191,7 +194,7 @@ async def test_only_a_container_gets_interfaces(
 ) -> None:
     host = Host(tmp_path)
     with pytest.raises(CniError, match=fragment):
-        await host.extras.add(Place("c1", path), desired("net1"))
+        await host.extras.add(AttachTarget("c1", path), desired("net1"))
     assert host.plugin.calls == []
 
 
@@ -202,7 +205,7 @@ async def test_a_program_that_hangs_is_ended(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(delegation, "DEADLINE_S", 0.2)
 
     host = Host(tmp_path)
-    place = Place("c1", str(host.netns), path=(str(tmp_path),))
+    place = AttachTarget("c1", str(host.netns), path=(str(tmp_path),))
     with pytest.raises(CniError, match="net1 in network lan: the plugin program timed out after"):
         await host.extras.add(place, desired("net1", configuration={"name": "lan", "type": "program"}))
     assert host.extras.records() == []
@@ -231,7 +234,7 @@ async def test_a_bad_program_is_named_and_forgotten(tmp_path: Path, body: str | 
         program.chmod(0o755)
 
     host = Host(tmp_path)
-    place = Place("c1", str(host.netns), path=(str(tmp_path),))
+    place = AttachTarget("c1", str(host.netns), path=(str(tmp_path),))
     configuration = {"name": "lan", "type": "program"}
     with pytest.raises(CniError, match=fragment) as caught:
         await host.extras.add(place, desired("net1", configuration=configuration))
@@ -250,7 +253,9 @@ async def test_an_existing_interface_is_never_rolled_back(tmp_path: Path) -> Non
 async def test_attach_fails_if_the_plugin_ignores_the_mac(tmp_path: Path) -> None:
     host = Host(tmp_path)
     with pytest.raises(CniError, match="instead of 02:00:00:00:70:01"):
-        await host.extras.add(Place("c1", str(host.netns)), desired("net1", capabilities={"mac": "02:00:00:00:70:01"}))
+        await host.extras.add(
+            AttachTarget("c1", str(host.netns)), desired("net1", capabilities={"mac": "02:00:00:00:70:01"})
+        )
     assert host.plugin.calls == ["ADD net1", "DEL net1"]
 
 

@@ -9,8 +9,8 @@ from trio.testing import MockClock
 
 from tests.unit.features.networks.test_controller import Host, Plugin
 from weave.cni.errors import CniError
-from weave.cni.request import CniCall, Request, read_call
-from weave.cni.result import Result
+from weave.cni.request import CniCall, RawCniRequest, read_call
+from weave.cni.result import CniResult
 from weave.features.networks.pod_plugin import PodPlugin
 from weave.features.networks.pods import PodInterfaces
 
@@ -44,7 +44,7 @@ class Node(Host):
             "CNI_ARGS": "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_UID=1-2",
         }
         configuration = {"cniVersion": "1.1.0", "name": "weave", "type": "weave-net", **conf}
-        return read_call(Request(environment, json.dumps(configuration).encode()))
+        return read_call(RawCniRequest(environment, json.dumps(configuration).encode()))
 
 
 async def test_the_runtime_sees_the_first_interface_and_removes_all(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -93,9 +93,9 @@ async def test_annotations_configure_the_weave_interface_unless_the_runtime_over
     node = Node(tmp_path)
     seen: list[CniCall] = []
 
-    async def add(call: CniCall) -> Result:
+    async def add(call: CniCall) -> CniResult:
         seen.append(call)
-        return Result()
+        return CniResult()
 
     node.weave.add = add  # type: ignore[method-assign]
     await node.select(
@@ -122,17 +122,17 @@ async def test_collecting_keeps_what_belongs_to_a_valid_attachment(tmp_path: Pat
     node = Node(tmp_path)
     kept: list[CniCall] = []
 
-    async def collect(call: CniCall) -> None:
+    async def garbage_collect(call: CniCall) -> None:
         kept.append(call)
 
-    node.weave.collect = collect  # type: ignore[method-assign]
+    node.weave.garbage_collect = garbage_collect  # type: ignore[method-assign]
     await node.select(*NETWORKS)
     await node.whole.add(node.call("ADD"))
     valid = {"cni.dev/valid-attachments": [{"containerID": "c1", "ifname": "eth0"}]}
-    await node.whole.collect(node.call("GC", **valid))
-    assert kept[0].conf.valid == {("c1", "eth0"), ("c1", "net1"), ("c1", "net2")}
+    await node.whole.garbage_collect(node.call("GC", **valid))
+    assert kept[0].conf.valid_attachments == {("c1", "eth0"), ("c1", "net1"), ("c1", "net2")}
     other = node.call("GC", **{"cni.dev/valid-attachments": []})
-    await node.whole.collect(replace(other, conf=replace(other.conf, name="another")))
+    await node.whole.garbage_collect(replace(other, conf=replace(other.conf, name="another")))
     assert len(node.extras.records()) == 2
-    await node.whole.collect(other)
+    await node.whole.garbage_collect(other)
     assert node.extras.records() == []

@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from store import MemoryStore
-from weave.cni.errors import CniError, Code
+from weave.cni.errors import CniError, ErrorCode
 from weave.features.networks.pods import AGENT_TIMEOUT_S, TABLE, USED, PodInterfaces
 
 ARGS = {"K8S_POD_NAMESPACE": "shop", "K8S_POD_NAME": "web", "K8S_POD_UID": "1-2"}
@@ -74,7 +74,7 @@ async def test_a_pod_that_stays_unknown_is_tried_again_later_unless_it_is_static
     await report(pods, begins=True, ends=True)
     with pytest.raises(CniError, match="pod shop/web") as caught:
         await pods.selected(ARGS)
-    assert caught.value.code == Code.TRY_AGAIN
+    assert caught.value.code == ErrorCode.TRY_AGAIN
     assert await took_s(pods, {**ARGS, "K8S_POD_UID": "0123456789abcdef"}, 0) == AGENT_TIMEOUT_S
 
 

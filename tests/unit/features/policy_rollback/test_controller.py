@@ -17,8 +17,8 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.policy_rollback import core
 from weave.features.policy_rollback.controller import MAX_BACKOFF_S, PolicyChanges, roll_back
 from weave.features.policy_rollback.core import (
+    ChangeLease,
     Journal,
-    Lease,
     Restoration,
     WrittenContent,
     content_of,
@@ -33,20 +33,20 @@ contents = st.none() | st.binary(max_size=3)
 
 
 def test_a_change_stays_while_its_command_waits_and_no_longer() -> None:
-    lease = Lease(deadline=300, client_until=10)
+    lease = ChangeLease(deadline=300, client_until=10)
     lease.poll_started()
-    assert (lease.due, lease.overdue(299)) == (300, "")
+    assert (lease.due, lease.rollback_reason(299)) == (300, "")
     lease.poll_ended(20, is_broken=False)
-    assert (lease.due, lease.overdue(20)) == (20 + core.RENEW_S, "")
+    assert (lease.due, lease.rollback_reason(20)) == (20 + core.RENEW_S, "")
     lease.poll_started()
     lease.poll_ended(25, is_broken=True)
-    assert (lease.due, lease.overdue(25)) == (25, core.LOST)
+    assert (lease.due, lease.rollback_reason(25)) == (25, core.LOST)
 
 
 def test_a_command_that_hangs_cannot_keep_a_change() -> None:
-    lease = Lease(deadline=300, client_until=10)
+    lease = ChangeLease(deadline=300, client_until=10)
     lease.poll_started()
-    assert lease.overdue(300) == core.LATE
+    assert lease.rollback_reason(300) == core.LATE
 
 
 @given(contents, contents, contents, st.booleans())

@@ -5,7 +5,16 @@ from dataclasses import replace
 import pytest
 
 from weave.errors import LocalError
-from weave.features.revocation.record import MAX_RETIRED, Order, Record, Secret, check_size, compare, merge, retire
+from weave.features.revocation.record import (
+    MAX_RETIRED,
+    RecordOrder,
+    RevocationRecord,
+    Secret,
+    check_size,
+    compare,
+    merge,
+    retire,
+)
 from weave.names import PeerName
 from weave.wire import WireError
 
@@ -16,8 +25,8 @@ def secret(letter: str) -> Secret:
     return Secret(f"password{letter}", letter.encode() * 32)
 
 
-def record(ids: str, password: str, members: str = "ab", *revoked: PeerName) -> Record:
-    return Record(
+def record(ids: str, password: str, members: str = "ab", *revoked: PeerName) -> RevocationRecord:
+    return RevocationRecord(
         frozenset(id_.encode() * 16 for id_ in ids),
         secret(password),
         frozenset(member.encode() * 16 for member in members),
@@ -28,7 +37,7 @@ def record(ids: str, password: str, members: str = "ab", *revoked: PeerName) -> 
 
 def test_a_record_survives_encoding_and_hides_its_secrets() -> None:
     original = record("12", "p", "abc", X, Y)
-    assert Record.decode(original.encode()) == original
+    assert RevocationRecord.decode(original.encode()) == original
     assert [part for part in ("passwordp", "pppp", "0000", "1111") if part in repr(original)] == []
 
 
@@ -44,25 +53,27 @@ def test_a_record_survives_encoding_and_hides_its_secrets() -> None:
     ],
     ids=["no ID", "retired password", "no retired key", "short key", "space in password", "key of an open mesh"],
 )
-def test_an_invalid_record_is_refused(invalid: Record) -> None:
+def test_an_invalid_record_is_refused(invalid: RevocationRecord) -> None:
     with pytest.raises(WireError):
-        Record.decode(invalid.encode())
+        RevocationRecord.decode(invalid.encode())
 
 
 @pytest.mark.parametrize(
     ("received", "expected"),
     [
-        (record("12", "q", "a", X, Y), Order.NEWER),
-        (record("2", "q", "a", Y), Order.CONCURRENT),
-        (record("23", "q", "a", X, Y), Order.CONCURRENT),
-        (record("12", "q", "a", Y), Order.CONCURRENT),
+        (record("12", "q", "a", X, Y), RecordOrder.NEWER),
+        (record("2", "q", "a", Y), RecordOrder.CONCURRENT),
+        (record("23", "q", "a", X, Y), RecordOrder.CONCURRENT),
+        (record("12", "q", "a", Y), RecordOrder.CONCURRENT),
     ],
     ids=["successor", "independent", "more revocations without the local ID", "successor that pardons a host"],
 )
-def test_only_a_record_that_includes_the_local_record_replaces_it(received: Record, expected: Order) -> None:
+def test_only_a_record_that_includes_the_local_record_replaces_it(
+    received: RevocationRecord, expected: RecordOrder
+) -> None:
     local = record("1", "p", "ab", X)
     assert compare(received, local) is expected
-    assert compare(local, received) is (Order.NOT_NEWER if expected is Order.NEWER else expected)
+    assert compare(local, received) is (RecordOrder.NOT_NEWER if expected is RecordOrder.NEWER else expected)
 
 
 def test_a_merge_keeps_the_common_members_and_retires_both_passwords() -> None:
@@ -72,12 +83,12 @@ def test_a_merge_keeps_the_common_members_and_retires_both_passwords() -> None:
 
 def test_exactly_one_of_two_merges_wins() -> None:
     first, second = record("12", "p"), record("12", "q")
-    assert {compare(first, second), compare(second, first)} == {Order.NEWER, Order.NOT_NEWER}
+    assert {compare(first, second), compare(second, first)} == {RecordOrder.NEWER, RecordOrder.NOT_NEWER}
 
 
 def test_a_record_that_is_accepted_still_decodes_with_all_retired_keys() -> None:
     large = check_size(replace(record("1", "p"), members=frozenset(n.to_bytes(16) for n in range(3500))))
     full = replace(large, retired=retire((n.to_bytes(32) for n in range(2 * MAX_RETIRED)), large.secret))
-    assert Record.decode(full.encode()) == full
+    assert RevocationRecord.decode(full.encode()) == full
     with pytest.raises(LocalError, match="too large"):
         check_size(replace(large, members=frozenset(n.to_bytes(16) for n in range(4000))))

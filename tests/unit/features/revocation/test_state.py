@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.features.revocation.test_record import X, Y, secret
-from weave.features.revocation.record import Order
+from weave.features.revocation.record import RecordOrder
 from weave.features.revocation.state import Keyring, remaining_peers
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.views import LinkView, PeerView
@@ -56,7 +56,7 @@ def test_a_manual_password_change_makes_the_record_inactive() -> None:
     keyring = Keyring((MANUAL,), REVOKED.record)
     assert keyring.refusal(X, b"stolen", MANUAL.psk) is None
     assert keyring.refusal(Y, b"member", OLD.psk) is Reason.PASSWORD_REPLACED
-    assert keyring.order(Keyring((MANUAL,)).revoke([Y], [], SECOND, b"2" * 16)) is Order.NEWER
+    assert keyring.order(Keyring((MANUAL,)).revoke([Y], [], SECOND, b"2" * 16)) is RecordOrder.NEWER
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def test_only_a_member_without_the_record_is_dialled_with_the_retired_key(identi
 
 def test_a_second_revocation_supersedes_the_first() -> None:
     second = REVOKED.revoke([Y], [], SECOND, b"2" * 16)
-    assert (REVOKED.order(second), second.revoked, second.retired) == (Order.NEWER, {X, Y}, (NEW.psk, OLD.psk))
+    assert (REVOKED.order(second), second.revoked, second.retired) == (RecordOrder.NEWER, {X, Y}, (NEW.psk, OLD.psk))
     assert REVOKED.adopt(second).secrets == (SECOND,)
 
 
@@ -102,10 +102,10 @@ def test_joining_two_networks_that_both_had_a_revocation_merges_no_records(confi
     other = Keyring((MANUAL,))
     other = other.adopt(other.revoke([Y], [b"other"], SECOND, b"2" * 16))
     joining = Keyring(configured, REVOKED.record)
-    if joining.order(other.record) is Order.NEWER:
+    if joining.order(other.record) is RecordOrder.NEWER:
         joining = joining.adopt(other.record)
     assert SECOND in joining.secrets
     assert {joining.order(other.record), other.order(joining.record), REVOKED.order(joining.record)} == {
-        Order.NOT_NEWER
+        RecordOrder.NOT_NEWER
     }
-    assert joining.order(other.revoke([X], [], secret("z"), b"3" * 16)) is Order.NEWER
+    assert joining.order(other.revoke([X], [], secret("z"), b"3" * 16)) is RecordOrder.NEWER

@@ -36,7 +36,7 @@ def of_our_class(name, **others):
 
 
 def requests_of(*services, takes_all=True):
-    return read_requests({f"shop/{each['metadata']['name']}": each for each in services}, takes_all=takes_all)
+    return read_requests({f"shop/{each['metadata']['name']}": each for each in services}, is_default_class=takes_all)
 
 
 def addresses(*words):

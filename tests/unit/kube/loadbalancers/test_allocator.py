@@ -14,8 +14,8 @@ from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.informer import Informer
 from weave.kube.loadbalancers.allocator import allocator_delay
-from weave.kube.loadbalancers.assignment import Assignment
-from weave.kube.loadbalancers.controller import LoadBalancers
+from weave.kube.loadbalancers.assignment import IpAssignment
+from weave.kube.loadbalancers.controller import LoadBalancerController
 from weave.kube.loadbalancers.record import KEY, encode
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.options import parse_options
@@ -54,7 +54,7 @@ async def playing(cluster, *agents, external_range="192.168.1.50-192.168.1.52"):
 async def _agent(url, name, nodes, external_range):
     options = parse_options(["agent"], {"NODE_NAME": name, "EXTERNAL_RANGE": external_range})
     async with open_client(ApiConfig(url, AUTHORITY), "tests") as client:
-        await LoadBalancers(options, client, Random(1), NoRouter(), nodes).run()
+        await LoadBalancerController(options, client, Random(1), NoRouter(), nodes).run()
 
 
 async def test_service_gets_an_address_and_an_event_and_loses_it_with_its_type(cluster):
@@ -99,7 +99,7 @@ async def test_stale_cache_does_not_release_an_allocated_ip(cluster):
         cluster.services["new"] = new  # no event
         cluster.record = {
             "metadata": {"resourceVersion": "7"},
-            "data": {KEY: encode({"shop/new": Assignment("uid-new", addresses("192.168.1.50"))})},
+            "data": {KEY: encode({"shop/new": IpAssignment("uid-new", addresses("192.168.1.50"))})},
         }
 
     cluster.before_write = another_is_faster
@@ -114,7 +114,7 @@ async def test_record_that_is_lost_is_made_again_from_the_services(cluster):
     cluster.record = {"metadata": {"resourceVersion": "1"}, "data": {KEY: "no JSON"}}
 
     async with playing(cluster, "n1"):
-        await until(lambda: cluster.assigned == {"shop/web": Assignment("uid-web", addresses("192.168.1.52"))})
+        await until(lambda: cluster.assigned == {"shop/web": IpAssignment("uid-web", addresses("192.168.1.52"))})
     assert cluster.addresses("web") == ["192.168.1.52"]
 
 

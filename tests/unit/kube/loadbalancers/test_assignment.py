@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from tests.unit.kube.loadbalancers.services import addresses, of_our_class, requests_of, service
 from weave.address_ranges import parse_ranges
-from weave.kube.loadbalancers.assignment import Assignment, assign, losers
+from weave.kube.loadbalancers.assignment import IpAssignment, assign, services_losing_ips
 from weave.kube.loadbalancers.requests import read_requests
 
 RANGE = parse_ranges("192.168.1.50-192.168.1.52")
@@ -43,11 +43,11 @@ def test_service_keeps_its_address_when_others_come_and_go():
     record = decide(service("a"), service("b"), service("c")).record
     decision = decide(service("b"), service("new", created="2025-01-01T00:00:00Z"), record=record)
     assert given_to(decision) == {"b": ["192.168.1.51"], "new": ["192.168.1.50"]}
-    assert losers(record, decision.record) == ["shop/a", "shop/c"]
+    assert services_losing_ips(record, decision.record) == ["shop/a", "shop/c"]
 
 
 def test_recreated_service_does_not_inherit_the_allocation():
-    record = {"shop/a": Assignment("of an earlier one", addresses("192.168.1.52"))}
+    record = {"shop/a": IpAssignment("of an earlier one", addresses("192.168.1.52"))}
     assert given_to(decide(service("a"), record=record)) == {"a": ["192.168.1.50"]}
 
 
@@ -57,7 +57,7 @@ def test_address_in_the_status_is_adopted_as_after_metallb():
 
 
 def test_record_counts_more_than_the_status():
-    record = {"shop/a": Assignment("uid-a", addresses("192.168.1.50"))}
+    record = {"shop/a": IpAssignment("uid-a", addresses("192.168.1.50"))}
     decision = decide(service("a"), service("b", present=["192.168.1.50"]), record=record)
     assert given_to(decision) == {"a": ["192.168.1.50"], "b": ["192.168.1.51"]}
 
@@ -194,7 +194,7 @@ def test_cilium_sharing_key_crosses_namespaces_only_if_both_services_allow_it(fi
         )
         for namespace, port, allowed in (("a", 80, first), ("b", 443, second))
     }
-    record = assign(read_requests(services, takes_all=True), {}, RANGE).record
+    record = assign(read_requests(services, is_default_class=True), {}, RANGE).record
     assert len({entry.addresses for entry in record.values()}) == count
 
 
@@ -256,7 +256,7 @@ def test_no_new_allocation_shares_a_port_silently_and_the_record_is_stable(befor
                 for port in requests[key].ports
                 if used.count((address, port)) > 1
             }
-            assert contested <= {*requests[key].present, *(record[key].addresses if key in record else ())}
+            assert contested <= {*requests[key].current_ips, *(record[key].addresses if key in record else ())}
             assert not contested or "conflict over" in decision.problems[key]
         assert assign(requests, decision.record, BOTH).record == decision.record
         record = decision.record

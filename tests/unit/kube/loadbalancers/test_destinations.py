@@ -7,10 +7,10 @@ from weave.kube.informer import Informer
 from weave.kube.limits import ROUTER_MESSAGE_BYTES
 from weave.kube.loadbalancers.destinations import MAX_BACKENDS, destination, destinations
 from weave.kube.loadbalancers.endpoints import read_slice
-from weave.kube.loadbalancers.offer import Offer
+from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.reflector import ObjectDeleted, Upsert
 
-OFFER = Offer(parse_ranges("192.168.1.50-192.168.1.52"), takes_all=True)
+OFFER = PoolConfig(parse_ranges("192.168.1.50-192.168.1.52"), is_default_class=True)
 PODS = (ip_network("10.32.0.0/12"),)
 
 

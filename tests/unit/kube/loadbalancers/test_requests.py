@@ -60,5 +60,5 @@ def test_request_that_cannot_be_understood_names_its_source(value, why):
 def test_object_with_fields_of_wrong_types_is_read_as_one_without_them(broken):
     from weave.kube.loadbalancers.requests import read_requests
 
-    request = read_requests({"shop/a": broken}, takes_all=True)["shop/a"]
-    assert (request.families, request.ports, request.present) == ((4,), frozenset(), ())
+    request = read_requests({"shop/a": broken}, is_default_class=True)["shop/a"]
+    assert (request.families, request.ports, request.current_ips) == ((4,), frozenset(), ())

@@ -11,7 +11,7 @@ from weave.kube import limits
 from weave.kube.delta import delta_messages
 from weave.kube.names.controller import ClusterServices
 from weave.kube.names.services import document_of
-from weave.kube.reflector import ObjectDeleted, Synced, Upsert
+from weave.kube.reflector import InitialListDone, ObjectDeleted, Upsert
 
 PORTS = [{"name": "http", "protocol": "TCP", "port": 80}, {"port": 81}]
 
@@ -31,8 +31,8 @@ def part(name="web-1", address="10.32.0.5", service="web", **endpoint):
 
 async def cluster(*slices, **spec):
     made = ClusterServices(router=None)
-    await made.services.apply([Upsert("shop/web", service(**spec)), Synced()])
-    await made.slices.apply([*(Upsert(f"shop/{each['metadata']['name']}", each) for each in slices), Synced()])
+    await made.services.apply([Upsert("shop/web", service(**spec)), InitialListDone()])
+    await made.slices.apply([*(Upsert(f"shop/{each['metadata']['name']}", each) for each in slices), InitialListDone()])
     return made
 
 

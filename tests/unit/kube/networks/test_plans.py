@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from weave.cni.extra import read_extra
+from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import Fields
 from weave.cni.selections import DEFAULT_NETWORK, NETWORKS
 from weave.kube.networks.controller import STATUS, network_status, outdated_pods, status_patch
@@ -52,7 +52,7 @@ def document(*args, shared=(), **more):
 def interfaces(*args, **more):
     found = document(*args, **more)
     assert "problem" not in found, found
-    return [read_extra(Fields(item)) for item in found.get("interfaces", ())]
+    return [read_secondary_interface(Fields(item)) for item in found.get("interfaces", ())]
 
 
 def test_a_pod_without_the_annotation_is_just_known():

@@ -23,7 +23,7 @@ from weave.features.docker.daemon import Daemon, ListedContainer, ListedNetwork,
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.driver.ipam import DockerAddresses
 from weave.features.docker.driver.subnets import choose_subnet
-from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject, reading
+from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject, parsing
 from weave.features.docker.networks import DockerNetwork, Networks
 from weave.logs import fields
 
@@ -31,10 +31,12 @@ log = logging.getLogger("weave.docker")
 
 SUBNET_OPTION = "subnet"
 """The driver option that selects the common subnet or a dedicated subnet."""
-COMMON, DEDICATED = "common", "own"
+COMMON = "common"
+DEDICATED = "own"
 SCOPE_OPTION = "scope"
 """The driver option that merges a network with the networks of the same name on other hosts, or keeps it local."""
-GLOBAL, HOST = "global", "host"
+GLOBAL = "global"
+HOST = "host"
 COPIED_SETTINGS = ("Name", "Driver", "Internal", "Attachable", "EnableIPv4", "EnableIPv6", "Options", "Labels")
 """The settings that are copied when a network is recreated."""
 RETRY_DELAYS_S = (0.0, *[0.002] * 500, *[0.1] * 50)
@@ -126,71 +128,73 @@ class NetworkProvisioner:
         """
         return next((name for name, chosen in self._chosen.items() if set(chosen) == set(subnets)), "")
 
-    async def provision(self, identity: str) -> None:
+    async def provision(self, network_id: str) -> None:
         """Recreate a new Docker network if it needs weave's IPAM driver or another subnet; otherwise gossip it."""
-        self.pending.add(identity)
+        self.pending.add(network_id)
         try:
-            await self._provision(identity)
+            await self._provision(network_id)
         finally:
-            self.pending.discard(identity)
+            self.pending.discard(network_id)
 
-    async def _provision(self, identity: str) -> None:
-        found = await self._find(identity)
-        if found is None:
+    async def _provision(self, network_id: str) -> None:
+        network = await self._find(network_id)
+        if network is None:
             return
-        desired = self._desired_subnets(found)
-        if found.uses_weave_ipam and (found.subnets or not self.dedicated_subnets(desired)):
-            await self.publish(found)
+        desired = self._desired_subnets(network)
+        if network.uses_weave_ipam and (network.subnets or not self.dedicated_subnets(desired)):
+            await self.publish(network)
             return
-        chosen = () if found.uses_weave_ipam or _is_dockers_choice(found) else found.subnets
+        chosen = () if network.uses_weave_ipam or _is_dockers_choice(network) else network.subnets
         if any(not self._addresses.is_managed(subnet) for subnet in chosen):
             log.warning(
                 "a Docker network has a subnet outside weave's range, so no container can join it",
-                extra=fields(network=found.name, subnets=",".join(map(str, chosen))),
+                extra=fields(network=network.name, subnets=",".join(map(str, chosen))),
             )
             return
-        self._chosen[self._published_name(found)] = self.dedicated_subnets(desired)
+        self._chosen[self._published_name(network)] = self.dedicated_subnets(desired)
         try:
-            await self._replace(found, desired)
+            await self._replace(network, desired)
         finally:
-            self._chosen.pop(self._published_name(found), None)  # Docker may have two networks of one name
+            self._chosen.pop(self._published_name(network), None)  # Docker may have two networks of one name
 
-    async def publish(self, found: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
+    async def publish(self, network: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
         """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
-        services = {item.compose_service for item in containers if found.name in item.networks}
+        services = {container.compose_service for container in containers if network.name in container.networks}
         await self._networks.put(
-            found.identity,
+            network.network_id,
             DockerNetwork(
-                self._published_name(found),
-                self.dedicated_subnets(found.subnets),
+                self._published_name(network),
+                self.dedicated_subnets(network.subnets),
                 services=tuple(sorted(service for service in services if service is not None)),
             ),
         )
 
-    def _published_name(self, found: ListedNetwork) -> str:
-        return self._networks.host_scoped(found.name) if found.options.get(SCOPE_OPTION) == HOST else found.name
+    def _published_name(self, network: ListedNetwork) -> str:
+        return self._networks.host_scoped(network.name) if network.options.get(SCOPE_OPTION) == HOST else network.name
 
-    async def _find(self, identity: str) -> ListedNetwork | None:
+    async def _find(self, network_id: str) -> ListedNetwork | None:
         for delay_s in RETRY_DELAYS_S:
             await trio.sleep(delay_s)
             with suppress(EnvironmentFailure):
-                found = await self._daemon.engine.call("GET", "networks", identity)
-                if isinstance(found, dict):
-                    with reading("networks"):
-                        return read_network(found)
+                description = await self._daemon.engine.call("GET", "networks", network_id)
+                if isinstance(description, dict):
+                    with parsing("networks"):
+                        return read_network(description)
         return None
 
-    def _desired_subnets(self, found: ListedNetwork) -> tuple[IPNetwork, ...]:
+    def _desired_subnets(self, network: ListedNetwork) -> tuple[IPNetwork, ...]:
         """Return the subnets that weave assigns to a Docker network."""
-        chosen = tuple(subnet for subnet in found.subnets if self._addresses.is_managed(subnet))
+        chosen = tuple(subnet for subnet in network.subnets if self._addresses.is_managed(subnet))
         if chosen:
             return chosen
-        name = self._published_name(found)
-        is_isolated = found.is_internal or found.is_from_compose or name != found.name or self._networks.subnets(name)
-        if found.options.get(SUBNET_OPTION, DEDICATED if is_isolated else COMMON) == COMMON:
-            return tuple(subnet for subnet in self._default_subnets if subnet.version in found.versions)
+        name = self._published_name(network)
+        is_isolated = (
+            network.is_internal or network.is_from_compose or name != network.name or self._networks.subnets(name)
+        )
+        if network.options.get(SUBNET_OPTION, DEDICATED if is_isolated else COMMON) == COMMON:
+            return tuple(subnet for subnet in self._default_subnets if subnet.version in network.versions)
         return tuple(
-            self._dedicated_subnet(name, range_) for range_ in self._ranges if range_.version in found.versions
+            self._dedicated_subnet(name, range_) for range_ in self._ranges if range_.version in network.versions
         )
 
     def _dedicated_subnet(self, name: str, range_: IPNetwork) -> IPNetwork:
@@ -198,7 +202,8 @@ class NetworkProvisioner:
         space = self._addresses.reachable_space(range_)
 
         def is_usable(subnet: IPNetwork) -> bool:
-            first, last = int(subnet.network_address), int(subnet.broadcast_address)
+            first = int(subnet.network_address)
+            last = int(subnet.broadcast_address)
             return not space or any(start <= last and first < end for start, end in space)
 
         known = [
@@ -211,23 +216,23 @@ class NetworkProvisioner:
             *(subnet for subnets in self._chosen.values() for subnet in subnets),
             *(subnet for subnet in self._default_subnets if subnet != range_),
         }
-        found = known[0] if known else choose_subnet(name, range_, taken, self._used(), is_usable)
-        if found is None:
+        subnet = known[0] if known else choose_subnet(name, range_, taken, self._used(), is_usable)
+        if subnet is None:
             raise LocalError(
                 f"the range {range_} has no free subnet for the network {name}; specify a subnet with "
                 f"--subnet, or create the network with --opt {SUBNET_OPTION}={COMMON}"
             )
-        return found
+        return subnet
 
-    async def _replace(self, found: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
+    async def _replace(self, network: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
         """Recreate a network with the weave IPAM driver.
 
         Docker's IPAM would allocate the same addresses on each host.
         """
-        configured = {str(pool.get("Subnet")): pool for pool in found.pools}
+        configured = {str(pool.get("Subnet")): pool for pool in network.pools}
         config = [_pool(subnet, configured.get(str(subnet), {})) for subnet in subnets]
-        copied = {key: found.raw[key] for key in COPIED_SETTINGS if key in found.raw}
-        await self._delete(found.identity)
+        copied = {key: network.raw[key] for key in COPIED_SETTINGS if key in network.raw}
+        await self._delete(network.network_id)
         await self._daemon.engine.call(
             "POST",
             "networks",
@@ -236,25 +241,25 @@ class NetworkProvisioner:
             body={
                 **copied,
                 "CheckDuplicate": True,
-                "IPAM": {"Driver": found.ipam_driver if found.uses_weave_ipam else DRIVER, "Config": config},
+                "IPAM": {"Driver": network.ipam_driver if network.uses_weave_ipam else DRIVER, "Config": config},
             },
         )
         log.info(
             "recreated a Docker network with the weave IPAM driver",
-            extra=fields(network=found.name, subnets=",".join(map(str, subnets))),
+            extra=fields(network=network.name, subnets=",".join(map(str, subnets))),
         )
 
-    async def _delete(self, identity: str) -> None:
+    async def _delete(self, network_id: str) -> None:
         for delay_s in DELETE_DELAYS_S:
             try:
-                await self._daemon.engine.call("DELETE", "networks", identity)
+                await self._daemon.engine.call("DELETE", "networks", network_id)
             except NoSuchObject:
                 raise
             except EnvironmentFailure:
                 await trio.sleep(delay_s)
             else:
                 return
-        await self._daemon.engine.call("DELETE", "networks", identity)
+        await self._daemon.engine.call("DELETE", "networks", network_id)
 
 
 def _pool(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict[str, object]:
@@ -265,9 +270,9 @@ def _pool(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict[str, object]
     }
 
 
-def _is_dockers_choice(found: ListedNetwork) -> bool:
+def _is_dockers_choice(network: ListedNetwork) -> bool:
     """Return whether Docker, rather than the user, chose a network's subnets.
 
     Docker lists a gateway for each subnet that it chose.
     """
-    return all(pool.get("Gateway") for pool in found.pools)
+    return all(pool.get("Gateway") for pool in network.pools)

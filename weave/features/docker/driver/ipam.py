@@ -63,10 +63,10 @@ CLAIM_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class StartingContainer:
     """Address settings for the container that Docker is starting, such as the container's previous address."""
 
-    last: IPAddress | None
+    previous_address: IPAddress | None
     """The container's previous address in this subnet."""
     is_host_address: bool
     """Report the address to Docker as a host address (/32 or /128).
@@ -96,8 +96,8 @@ class DockerAddresses:
         self._ranges = ranges
         self._networks = networks
         self._daemon = daemon
-        self._waiting: dict[str, float] = {}
-        self._last: dict[str, tuple[IPAddress, ...]] = {}
+        self._awaiting_join: dict[str, float] = {}
+        self._previous_addresses: dict[str, tuple[IPAddress, ...]] = {}
         self._with_static_ip: frozenset[str] = frozenset()
         """The names of the containers that have a static IP."""
         self._expected = ""
@@ -110,15 +110,15 @@ class DockerAddresses:
     async def recover(self) -> None:
         """Load each container's previous IP addresses after a restart of the router."""
         for key, row in (await self._store.read(TABLE)).items():
-            self._last[key.decode()] = tuple(
-                parse_address(without_zone(expect_str(item, "an address")))
-                for item in expect_list(unpack(row), "addresses")
+            self._previous_addresses[key.decode()] = tuple(
+                parse_address(without_zone(expect_str(address, "an address")))
+                for address in expect_list(unpack(row), "addresses")
             )
         self.update_exclusions()
 
     def update_exclusions(self) -> None:
         """Exclude from dynamic allocation the dedicated subnets, the static IPs, and each container's previous IPs."""
-        last = [address for addresses in self._last.values() for address in addresses]
+        last = [address for addresses in self._previous_addresses.values() for address in addresses]
         if self._address_manager.has_range:
             self._address_manager.ipam.set_exclusions(
                 self._networks.isolated_subnets(), {*self._networks.static_ips(), *last}
@@ -136,7 +136,8 @@ class DockerAddresses:
         default = next((subnet for subnet in self._address_manager.default_subnets if subnet.version == version), None)
         if default is None:
             raise LocalError(f"weave has no IPv{version} range; add one to `weave launch --ipalloc-range`")
-        chosen, part = str(request.get("Pool") or ""), str(request.get("SubPool") or "")
+        chosen = str(request.get("Pool") or "")
+        part = str(request.get("SubPool") or "")
         subnet = parse_network(chosen) if chosen else default
         self.check_subnet(subnet)
         if part and not is_within(parse_network(part), subnet):
@@ -194,14 +195,14 @@ class DockerAddresses:
         requested = str(request.get("Address") or "")
         if requested and pool in self._new_pools:
             return {"Address": f"{self._reserve(parse_address(requested), subnet)}/{subnet.prefixlen}"}
-        start = await self._start(subnet, is_static=bool(requested))
-        found = (
-            await self._hold(parse_address(requested), subnet)
+        start = await self._starting_container(subnet, is_static=bool(requested))
+        allocated = (
+            await self._allocate_static(parse_address(requested), subnet)
             if requested
-            else await self._reclaim(start.last, subnet)
+            else await self._reclaim(start.previous_address, subnet)
             or await self._address_manager.fulfil(_new_owner(), AnyInSubnet(part))
         )
-        return {"Address": f"{found.ip}/{found.max_prefixlen if start.is_host_address else subnet.prefixlen}"}
+        return {"Address": f"{allocated.ip}/{allocated.max_prefixlen if start.is_host_address else subnet.prefixlen}"}
 
     def _reserve(self, address: IPAddress, subnet: IPNetwork) -> IPAddress:
         """Reserve a gateway or an `--aux-address`, so that it is not allocated to a container."""
@@ -210,24 +211,24 @@ class DockerAddresses:
         self.reserved |= {address}
         return address
 
-    async def _hold(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
+    async def _allocate_static(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
         return await self._address_manager.fulfil(
             _new_owner(), SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}"))
         )
 
-    async def _reclaim(self, last: IPAddress | None, subnet: IPNetwork) -> IPInterface | None:
+    async def _reclaim(self, previous_address: IPAddress | None, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a container's previous address again, unless that address is in use."""
-        if last is not None:
+        if previous_address is not None:
             with trio.move_on_after(CLAIM_TIMEOUT_S), suppress(Conflict):
-                return await self._hold(last, subnet)
+                return await self._allocate_static(previous_address, subnet)
         return None
 
-    async def _start(self, subnet: IPNetwork, *, is_static: bool) -> Start:
+    async def _starting_container(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainer:
         """Identify the container for which Docker requests an address."""
-        used = {*self._in_use(), *(held.ip for _, held in self.held())}
+        used = {*self._in_use(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
             name: address
-            for name, addresses in self._last.items()
+            for name, addresses in self._previous_addresses.items()
             for address in reversed(addresses)
             if self._subnet_of(address) == subnet and address not in used
         }
@@ -236,15 +237,17 @@ class DockerAddresses:
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving():
                 raise LocalError(DEFERRED)
-            is_host_address = is_common and any(len(addresses) > 1 for addresses in self._last.values())
-            return Start(next(iter(last.values())) if len(last) == 1 else last.get(self._expected), is_host_address)
-        await self.learn(containers)
+            is_host_address = is_common and any(len(addresses) > 1 for addresses in self._previous_addresses.values())
+            return StartingContainer(
+                next(iter(last.values())) if len(last) == 1 else last.get(self._expected), is_host_address
+            )
+        await self.sync_containers(containers)
         stopped = {container.name for container in containers if not container.is_running}
         several = {container.name for container in containers if len(container.networks) > 1 and is_common} & stopped
         candidates = last.keys() & stopped | several
         starting = candidates & {self._expected} or (await self._daemon.starting(candidates) if candidates else set())
         name = next(iter(starting)) if len(starting) == 1 else ""
-        return Start(last.get(name), bool(starting & several))
+        return StartingContainer(last.get(name), bool(starting & several))
 
     async def release_address(self, request: Request) -> Mapping[str, object]:
         """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP."""
@@ -253,17 +256,17 @@ class DockerAddresses:
 
     async def release_temporary(self, addresses: Collection[IPAddress]) -> None:
         """Release the provisional IPAM allocations of these IPs, at Docker's `Join` or after a failed start."""
-        for owner, held in self.held():
+        for owner, held in self.provisional_allocations():
             if held.ip in addresses:
                 with suppress(NotFound):
                     await self._address_manager.release(owner, held.ip)
 
     async def free_unused(self, now: float) -> None:
         """Release the IPs of containers for which Docker never called `Join`."""
-        held = self.held()
-        self._waiting = {owner: self._waiting.get(owner, now) for owner, _ in held}
+        held = self.provisional_allocations()
+        self._awaiting_join = {owner: self._awaiting_join.get(owner, now) for owner, _ in held}
         for owner, interface in held:
-            if now - self._waiting[owner] >= UNUSED_S:
+            if now - self._awaiting_join[owner] >= UNUSED_S:
                 log.info(
                     "releasing an address whose container never joined the Docker network",
                     extra=fields(address=interface),
@@ -271,7 +274,7 @@ class DockerAddresses:
                 with suppress(NotFound):
                     await self._address_manager.release(owner, interface.ip)
 
-    def held(self) -> list[tuple[str, IPInterface]]:
+    def provisional_allocations(self) -> list[tuple[str, IPInterface]]:
         """Return the provisional IPAM owner id and the IP of each container for which Docker has not called `Join`."""
         owned = self._address_manager.ipam.owned() if self._address_manager.has_range else {}
         return [
@@ -283,7 +286,7 @@ class DockerAddresses:
 
     # -- previous addresses and static IPs ----------------------------------------------------------------------------
 
-    def missing(self, name: str, interface: Collection[IPInterface]) -> list[IPInterface]:
+    def restorable_addresses(self, name: str, interface: Collection[IPInterface]) -> list[IPInterface]:
         """Return the container's previous IPs that are still unused and can be added to this interface.
 
         If many containers start concurrently, the driver cannot tell which container an address request is for, and
@@ -294,13 +297,13 @@ class DockerAddresses:
         prefixes = {self._subnet_of(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_interface(f"{address}/{prefixes[self._subnet_of(address)]}")
-            for address in self._last.get(name, ())
+            for address in self._previous_addresses.get(name, ())
             if name not in self._with_static_ip and self._subnet_of(address) in prefixes and address not in used
         ]
 
-    async def remember(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
+    async def store_addresses(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
-        known = self._last.get(name, ())
+        known = self._previous_addresses.get(name, ())
         requested: list[IPAddress] = []
         for addresses in interfaces:
             for subnet in {self._subnet_of(address.ip) for address in addresses}:
@@ -314,7 +317,7 @@ class DockerAddresses:
                 )
                 requested += candidates[:1]
         if tuple(requested) != known:
-            self._last[name] = tuple(requested)
+            self._previous_addresses[name] = tuple(requested)
             await self._store.commit([Put(TABLE, name.encode(), pack([str(address) for address in requested]))])
             self.update_exclusions()
 
@@ -342,15 +345,15 @@ class DockerAddresses:
         """Replace the `outdated` reserved addresses by those of the networks that Docker lists now."""
         self.reserved = (self.reserved - outdated).union(*current)
 
-    async def learn(self, containers: Collection[ListedContainer]) -> None:
+    async def sync_containers(self, containers: Collection[ListedContainer]) -> None:
         """Publish the static IPs of the containers, and drop the previous addresses of removed containers."""
         names = {container.name for container in containers}
-        removed = sorted(self._last.keys() - names)
+        removed = sorted(self._previous_addresses.keys() - names)
         rows: list[Change] = [Delete(TABLE, name.encode()) for name in removed]
         if rows:
             await self._store.commit(rows)
             for name in removed:
-                self._last.pop(name, None)
+                self._previous_addresses.pop(name, None)
         self._with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(
@@ -372,7 +375,7 @@ def _new_owner() -> str:
     return OWNER_PREFIX + secrets.token_hex(8)
 
 
-def _pool(identity: str) -> tuple[IPNetwork, IPNetwork]:
+def _pool(pool_id: str) -> tuple[IPNetwork, IPNetwork]:
     """Parse a pool id into its subnet and its allocation range."""
-    subnet, _, part = identity.partition(" ")
+    subnet, _, part = pool_id.partition(" ")
     return parse_network(subnet), parse_network(part or subnet)

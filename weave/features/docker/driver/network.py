@@ -62,7 +62,7 @@ PUBLISH_DELAY_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
+class DockerEndpoint:
     """The addresses and the MAC that `CreateEndpoint` assigned to an endpoint."""
 
     addresses: tuple[IPInterface, ...]
@@ -77,7 +77,7 @@ class DockerDriver:
     def __init__(
         self,
         *,
-        me: PeerName,
+        local_peer: PeerName,
         daemon: Daemon,
         address_manager: AddressManager,
         containers: Containers,
@@ -91,7 +91,7 @@ class DockerDriver:
         gateways: Callable[[], Sequence[IPInterface]],
     ) -> None:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
-        self._me = me
+        self._local_peer = local_peer
         self._daemon = daemon
         self._address_manager = address_manager
         self._containers = containers
@@ -102,7 +102,7 @@ class DockerDriver:
         self._provisioner = provisioner
         self._hairpin = hairpin
         self._gateways = gateways
-        self._endpoints: dict[str, Endpoint] = {}
+        self._endpoints: dict[str, DockerEndpoint] = {}
         """The created endpoints by id, until Docker deletes them."""
         self._sandboxes = Sandboxes(
             daemon=daemon, containers=containers, datapath=datapath, names=names, addresses=addresses
@@ -164,26 +164,28 @@ class DockerDriver:
         settled = self._networks.local.keys() - self._provisioner.pending
         is_creating = self._provisioner.pending or self._addresses.has_new_pools
         replaced = frozenset() if is_creating else self._addresses.reserved  # Docker may not list a new network yet
-        networks, containers = await self._daemon.networks(), await self._daemon.containers()
+        networks = await self._daemon.networks()
+        containers = await self._daemon.containers()
         if networks is None or containers is None:
             return
-        for removed in settled - {STATIC_IPS, *(network.identity for network in networks)}:
+        for removed in settled - {STATIC_IPS, *(network.network_id for network in networks)}:
             await self._networks.remove(removed)
         for network in networks:
-            if network.identity in self._provisioner.pending:
+            if network.network_id in self._provisioner.pending:
                 continue
             if network.uses_weave_ipam:
                 await self._provisioner.publish(network, containers)
             else:
-                await self._provisioner.provision(network.identity)
+                await self._provisioner.provision(network.network_id)
         self._addresses.replace_reserved(replaced, (network.reserved for network in networks))
-        await self._addresses.learn(containers)
+        await self._addresses.sync_containers(containers)
 
     # -- networks -----------------------------------------------------------------------------------------------------
 
     async def _create_network(self, request: Request) -> Mapping[str, object]:
         """Accept a network. If it needs a different subnet, recreate it in the background."""
-        identity, options = _text(request, "NetworkID"), request.get("Options")
+        identity = _text(request, "NetworkID")
+        options = request.get("Options")
         if not identity:
             raise LocalError("Docker's request to create a network has no NetworkID")
         pools = [
@@ -231,9 +233,9 @@ class DockerDriver:
         name = _text(options, NAME_OPTION) if isinstance(options, dict) else ""
         if name:
             check_interface(name)
-        created = Endpoint(
+        created = DockerEndpoint(
             tuple(map(self._addresses.with_subnet, addresses)),
-            mac or container_mac(endpoint, DEFAULT_INTERFACE, self._me),
+            mac or container_mac(endpoint, DEFAULT_INTERFACE, self._local_peer),
             name,
         )
         self._endpoints[endpoint] = created
@@ -245,13 +247,16 @@ class DockerDriver:
 
     async def _join(self, request: Request) -> Mapping[str, object]:
         """Attach the container that Docker is starting."""
-        endpoint, path = _text(request, "EndpointID"), _text(request, "SandboxKey")
-        found = await self._daemon.joining(_text(request, "NetworkID"), endpoint)
-        created = self._endpoints.get(endpoint) or self._recover_endpoint(found)
-        sandbox = self._sandboxes.find(path, found)
-        present = [item for item in self._containers.attachments() if item.container == sandbox.container]
+        endpoint = _text(request, "EndpointID")
+        path = _text(request, "SandboxKey")
+        joining = await self._daemon.joining(_text(request, "NetworkID"), endpoint)
+        created = self._endpoints.get(endpoint) or self._recover_endpoint(joining)
+        sandbox = self._sandboxes.find(path, joining)
+        present = [
+            attachment for attachment in self._containers.attachments() if attachment.container == sandbox.container
+        ]
         name, prefix = choose_name(
-            created.interface, endpoint, len(present), is_running=found is not None and found.is_running
+            created.interface, endpoint, len(present), is_running=joining is not None and joining.is_running
         )
         if created.interface:
             await self._sandboxes.reserve_name(sandbox, endpoint, name)
@@ -262,8 +267,8 @@ class DockerDriver:
             interface=name,
             mac=created.mac,
             requests=tuple(map(SpecificAddress, created.addresses)),
-            fqdns=() if found is None else self._names.registrable([found.name]),
-            labels={LABELS_UNKNOWN: "true"} if found is None else policy_labels(found.labels),
+            fqdns=() if joining is None else self._names.registrable([joining.name]),
+            labels={LABELS_UNKNOWN: "true"} if joining is None else policy_labels(joining.labels),
             network=NETWORK + endpoint,
             multicast_route=False,
         )
@@ -273,26 +278,26 @@ class DockerDriver:
         if is_publishing:
             await self._hairpin.ensure()
         await self._isolation.isolate()
-        await self._containers.attach(replace(spec, waits_as=waits_as, must_be_new=True))
+        await self._containers.attach(replace(spec, temporary_ifname=waits_as, must_be_new=True))
         await self._sandboxes.hide_overlapping_routes(sandbox, endpoint, spec)
         self._in_background(self._names.serve, NETWORK + endpoint, spec.netns, created.addresses)
         self._in_background(self._sandboxes.complete, sandbox, endpoint)
         self._resync_soon()
-        needs_gateway = found is not None and not (found.is_internal or found.is_running or is_publishing)
+        needs_gateway = joining is not None and not (joining.is_internal or joining.is_running or is_publishing)
         return {
             "InterfaceName": {"SrcName": waits_as, "DstPrefix": prefix},
             "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
             **(self._gateway(created.addresses) if needs_gateway else {}),
         }
 
-    def _recover_endpoint(self, found: JoiningContainer | None) -> Endpoint:
+    def _recover_endpoint(self, joining: JoiningContainer | None) -> DockerEndpoint:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""
-        if found is None:
+        if joining is None:
             raise EnvironmentFailure(
                 "the router restarted while Docker was starting this container; start the container again"
             )
-        addresses = map(parse_interface, found.addresses)
-        return Endpoint(tuple(map(self._addresses.with_subnet, addresses)), found.mac or "")
+        addresses = map(parse_interface, joining.addresses)
+        return DockerEndpoint(tuple(map(self._addresses.with_subnet, addresses)), joining.mac or "")
 
     def _gateway(self, addresses: Sequence[IPInterface]) -> Mapping[str, object]:
         """Return the `Join` response fields that make the bridge the default gateway; empty if it cannot be one."""
@@ -310,8 +315,8 @@ class DockerDriver:
 
     async def _leave(self, request: Request) -> Mapping[str, object]:
         endpoint = _text(request, "EndpointID")
-        self._names.left(NETWORK + endpoint)
-        self._sandboxes.left(endpoint)
+        self._names.handle_leave(NETWORK + endpoint)
+        self._sandboxes.remove_endpoint(endpoint)
         self._containers.lost.forget(network=NETWORK + endpoint)
         for attachment in self._containers.attachments():
             if attachment.network == NETWORK + endpoint:
@@ -351,4 +356,4 @@ def _text(request: Request, key: str) -> str:
 
 def _items(request: Request, key: str) -> list[dict[str, object]]:
     value = request.get(key)
-    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
+    return [element for element in value if isinstance(element, dict)] if isinstance(value, list) else []

@@ -58,11 +58,11 @@ class Sandbox:
     """The container's name; empty while the container id is provisional."""
     specs: dict[str, AttachSpec] = field(default_factory=dict)
     """The attachments, by endpoint id."""
-    named: set[str] = field(default_factory=set)
+    named_endpoints: set[str] = field(default_factory=set)
     """The endpoints for which the user requested an interface name."""
     lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for replacing the provisional container id with the real id."""
-    routing: trio.Lock = field(default_factory=trio.Lock)
+    routing_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for temporarily removing and restoring the container's routes."""
 
 
@@ -86,17 +86,21 @@ class Sandboxes:
         self._known: dict[str, Sandbox] = {}
         """The sandboxes, by their path in Docker."""
 
-    def find(self, path: str, found: JoiningContainer | None) -> Sandbox:
+    def find(self, path: str, joining: JoiningContainer | None) -> Sandbox:
         """Return the sandbox (network namespace) at `path`, registering it if it is new.
 
-        If Docker has not identified the container (`found` is None), a new sandbox gets a provisional container id.
+        If Docker has not identified the container (`joining` is None), a new sandbox gets a provisional container id.
         """
         netns = Path(f"/proc/{self._daemon.engine.pid}/root{path}")
         return self._known.setdefault(
             path,
             Sandbox(
                 netns,
-                *((PROVISIONAL + path.rpartition("/")[2], "") if found is None else (found.container, found.name)),
+                *(
+                    (PROVISIONAL + path.rpartition("/")[2], "")
+                    if joining is None
+                    else (joining.container, joining.name)
+                ),
             ),
         )
 
@@ -107,16 +111,16 @@ class Sandboxes:
                 f"the container already has an interface {name}; choose another interface name, or "
                 "connect the container to this network before its other networks"
             )
-        sandbox.named.add(endpoint)
+        sandbox.named_endpoints.add(endpoint)
 
     async def hide_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
         """Temporarily remove routes that overlap a new interface's subnets, so that Docker accepts the interface."""
         subnets = [request.interface.network for request in spec.requests if isinstance(request, SpecificAddress)]
-        async with sandbox.routing:
+        async with sandbox.routing_lock:
             sandbox.specs[endpoint] = spec
             await _in_namespace(sandbox.netns, partial(hide_routes, subnets))
 
-    def left(self, endpoint: str) -> None:
+    def remove_endpoint(self, endpoint: str) -> None:
         """Remove an endpoint from its sandbox, and drop every sandbox that has no endpoints left."""
         for sandbox in self._known.values():
             sandbox.specs.pop(endpoint, None)
@@ -137,17 +141,21 @@ class Sandboxes:
         if endpoint in sandbox.specs and process and namespace_at(str(netns)):  # otherwise the container exited
             spec = replace(sandbox.specs[endpoint], netns=netns, fqdns=fqdns)
             attached = await self._containers.attach(spec)
-            for last in self._addresses.missing(sandbox.name, attached.addresses):
+            for last in self._addresses.restorable_addresses(sandbox.name, attached.addresses):
                 with suppress(Conflict):  # another host has assigned the address
                     await self._containers.attach(replace(spec, requests=(SpecificAddress(last),)))
-            await self._addresses.remember(
+            await self._addresses.store_addresses(
                 sandbox.name,
-                [item.addresses for item in self._containers.attachments() if item.container == spec.container],
+                [
+                    attachment.addresses
+                    for attachment in self._containers.attachments()
+                    if attachment.container == spec.container
+                ],
             )
 
     async def _add_subnet(self, sandbox: Sandbox, endpoint: str) -> bool:
         """Add the subnet's route to an interface whose address is a /32 or /128. Return False if the link is not up."""
-        async with sandbox.routing:
+        async with sandbox.routing_lock:
             if not await self._is_moved(sandbox):
                 return False
             if endpoint in sandbox.specs:
@@ -158,13 +166,13 @@ class Sandboxes:
     async def _is_moved(self, sandbox: Sandbox) -> bool:
         """Return whether all weave interfaces of a container are in its network namespace and up."""
         for endpoint, spec in list(sandbox.specs.items()):
-            if endpoint in sandbox.named:
+            if endpoint in sandbox.named_endpoints:
                 await _in_namespace(sandbox.netns, partial(interface_names.rename, str(spec.mac), spec.interface))
             try:
-                found = await self._datapath.inspect(spec.container, spec.interface, spec.netns)
+                state = await self._datapath.inspect(spec.container, spec.interface, spec.netns)
             except LocalError:  # the namespace does not exist yet
                 return False
-            if found is None or not found.is_up:
+            if state is None or not state.is_up:
                 return False
         return True
 
@@ -180,12 +188,13 @@ class Sandboxes:
                 await trio.sleep(IDENTITY_INTERVAL_S)
 
     async def _rename(self, sandbox: Sandbox, container: ListedContainer) -> None:
-        before, sandbox.container = sandbox.container, container.identity
+        before = sandbox.container
+        sandbox.container = container.container_id
         labels = policy_labels(container.labels)
         for endpoint, spec in sandbox.specs.items():
-            sandbox.specs[endpoint] = replace(spec, container=container.identity, labels=labels)
+            sandbox.specs[endpoint] = replace(spec, container=container.container_id, labels=labels)
         for spec in list(sandbox.specs.values()):
-            await self._containers.rename(before, spec.interface, container.identity, labels)
+            await self._containers.rename(before, spec.interface, container.container_id, labels)
         sandbox.name = container.name
 
 

@@ -47,7 +47,8 @@ def choose_subnet(
     others = [subnet for subnet in taken if subnet.version == range_.version]
     busy = [(int(address.ip), address.network) for address in used if address.version == range_.version]
     for block in _blocks(name, range_):
-        first, last = int(block.network_address), int(block.broadcast_address)
+        first = int(block.network_address)
+        last = int(block.broadcast_address)
         if any(int(other.network_address) <= last and first <= int(other.broadcast_address) for other in others):
             continue
         if is_usable(block) and not any(first <= address <= last and subnet != block for address, subnet in busy):

@@ -10,8 +10,8 @@ from weave.addresses import parse_address
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.npc.policy.domains import is_domain
-from weave.npc.policy.matching import ConnectionEnd, PodConnection, Policies, end_of, resolve
-from weave.npc.policy.model import Key, NamedPort, Pod, PolicyService, Protocol, ServicePort
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, Policies, endpoint_of, resolve
+from weave.npc.policy.model import Key, NamedPort, Pod, PolicyService, PolicyServicePort, Protocol
 from weave.npc.policy.objects import DEFAULT_NAMESPACE
 
 DEFAULT_PORT = (Protocol.TCP, 80)
@@ -19,7 +19,7 @@ PortQuery = tuple[Protocol | None, int] | None
 SERVICE_SUFFIXES = (".svc.cluster.local", ".svc")
 
 
-class UnknownEndError(LocalError):
+class UnknownEndpointError(LocalError):
     """No pod or service has this name; the router may still be able to resolve it."""
 
 
@@ -49,28 +49,29 @@ def find_connections(
         raise LocalError(f"{source} is a service, which cannot be a source; specify one of its pods")
     if isinstance(receiver, PolicyService):
         offered = _service_port(receiver, port)
-        pairs: list[tuple[ConnectionEnd, Protocol | None, int]] = [
-            (end, offered.protocol, number) for end, number in _backends(policies, receiver, offered)
+        pairs: list[tuple[ConnectionEndpoint, Protocol | None, int]] = [
+            (endpoint, offered.protocol, number) for endpoint, number in _backends(policies, receiver, offered)
         ]
     else:
         pairs = [(receiver, *(port or DEFAULT_PORT))]
-    found = [
-        PodConnection(one, other, protocol, number)
-        for end, protocol, number in pairs
-        for one, other in _over_families(sender, end)
+    connections = [
+        PodConnection(client, other, protocol, number)
+        for endpoint, protocol, number in pairs
+        for client, other in _over_families(sender, endpoint)
     ]
-    if not found:
+    if not connections:
         raise LocalError(f"{source} and {destination} have no address family in common, so they cannot connect")
-    return found
+    return connections
 
 
-def find(policies: Policies, query: str, namespace: str = DEFAULT_NAMESPACE) -> ConnectionEnd | PolicyService:
-    """Resolve a name or address to an endpoint or a service; raise `UnknownEndError` if nothing matches."""
+def find(policies: Policies, query: str, namespace: str = DEFAULT_NAMESPACE) -> ConnectionEndpoint | PolicyService:
+    """Resolve a name or address to an endpoint or a service; raise `UnknownEndpointError` if nothing matches."""
     place, slash, name = query.rpartition("/")
     key = Key(place if slash else namespace, name)
-    pod, service = policies.cluster.pods.get(key), policies.cluster.services.get(key) or _service(policies, query)
+    pod = policies.cluster.pods.get(key)
+    service = policies.cluster.services.get(key) or _service(policies, query)
     if pod is not None:
-        return ConnectionEnd(None, pod)
+        return ConnectionEndpoint(None, pod)
     if service is not None:
         return service
     alike = sorted(
@@ -81,8 +82,8 @@ def find(policies: Policies, query: str, namespace: str = DEFAULT_NAMESPACE) -> 
     if alike:
         raise LocalError(f"there is no pod {query}, but there are {', '.join(alike)}; specify one of these pods")
     if slash:
-        raise UnknownEndError(f"there is no pod {query}; `weave policy table` lists the pods")
-    return _outside(policies, query, namespace)
+        raise UnknownEndpointError(f"there is no pod {query}; `weave policy table` lists the pods")
+    return _external_endpoint(policies, query, namespace)
 
 
 def _service(policies: Policies, query: str) -> PolicyService | None:
@@ -95,68 +96,77 @@ def _service(policies: Policies, query: str) -> PolicyService | None:
         address = parse_address(query)
     except LocalError:
         return None
-    return next((one for one in policies.cluster.services.values() if address in one.addresses), None)
+    return next((service for service in policies.cluster.services.values() if address in service.addresses), None)
 
 
-def _outside(policies: Policies, query: str, namespace: str) -> ConnectionEnd:
+def _external_endpoint(policies: Policies, query: str, namespace: str) -> ConnectionEndpoint:
     try:
-        return policies.end(parse_address(query))
+        return policies.endpoint(parse_address(query))
     except LocalError as exc:
         name = query.lower().removesuffix(".")
         if is_domain(name):
-            return ConnectionEnd(None, domain=name)
-        raise UnknownEndError(
+            return ConnectionEndpoint(None, domain=name)
+        raise UnknownEndpointError(
             f"{query} is not a pod in namespace {namespace}, an address or a domain name; write a pod as NAMESPACE/POD"
         ) from exc
 
 
-def _over_families(source: ConnectionEnd, destination: ConnectionEnd) -> Iterator[tuple[ConnectionEnd, ConnectionEnd]]:
+def _over_families(
+    source: ConnectionEndpoint, destination: ConnectionEndpoint
+) -> Iterator[tuple[ConnectionEndpoint, ConnectionEndpoint]]:
     """Yield a (source, destination) pair for each IP family that both have; one pair if neither has an IP yet."""
-    families = [_families(end) for end in (source, destination)]
+    families = [_families(endpoint) for endpoint in (source, destination)]
     shared = families[0] & families[1] if all(families) else families[0] | families[1] or {4}
     for family in sorted(shared):
-        one, other = (
-            end if end.pod is None or end.address is not None else end_of(end.pod, family)
-            for end in (source, destination)
+        first, other = (
+            endpoint if endpoint.pod is None or endpoint.address is not None else endpoint_of(endpoint.pod, family)
+            for endpoint in (source, destination)
         )
-        yield one, other
+        yield first, other
 
 
-def _families(end: ConnectionEnd) -> set[int]:
-    if end.address is not None:
-        return {end.address.version}
-    return set() if end.pod is None else {address.version for address in end.pod.addresses}
+def _families(endpoint: ConnectionEndpoint) -> set[int]:
+    if endpoint.address is not None:
+        return {endpoint.address.version}
+    return set() if endpoint.pod is None else {address.version for address in endpoint.pod.addresses}
 
 
 # Services
 
 
-def _service_port(service: PolicyService, port: PortQuery) -> ServicePort:
+def _service_port(service: PolicyService, port: PortQuery) -> PolicyServicePort:
     """Return the service's port that matches `port`, or its only port if `port` is None; else raise `LocalError`."""
-    selected = [one for one in service.ports if port in (None, (one.protocol, one.port))]
+    selected = [
+        service_port for service_port in service.ports if port in (None, (service_port.protocol, service_port.port))
+    ]
     if len(selected) != 1:
-        ports = ", ".join(f"{one.protocol.value.lower()}/{one.port}" for one in service.ports) or "no port"
+        ports = (
+            ", ".join(f"{service_port.protocol.value.lower()}/{service_port.port}" for service_port in service.ports)
+            or "no port"
+        )
         raise LocalError(f"service {service.namespace}/{service.name} has {ports}; specify one of its ports")
     return selected[0]
 
 
-def _backends(policies: Policies, service: PolicyService, port: ServicePort) -> Sequence[tuple[ConnectionEnd, int]]:
+def _backends(
+    policies: Policies, service: PolicyService, port: PolicyServicePort
+) -> Sequence[tuple[ConnectionEndpoint, int]]:
     """Return the backend pods of a service port, each with its target port."""
     pods = [
         pod
         for pod in policies.cluster.pods.values()
         if service.selector and pod.namespace == service.namespace and service.selector.items() <= pod.labels.items()
     ]
-    found = [(ConnectionEnd(None, pod), number) for pod in pods for number in _targets(port, pod)]
-    if not found:
+    backends = [(ConnectionEndpoint(None, pod), number) for pod in pods for number in _targets(port, pod)]
+    if not backends:
         raise LocalError(
             f"service {service.namespace}/{service.name} has no backend pods; it "
             f"selects {dict(service.selector) or 'no pods'}"
         )
-    return found
+    return backends
 
 
-def _targets(port: ServicePort, pod: Pod) -> list[int]:
+def _targets(port: PolicyServicePort, pod: Pod) -> list[int]:
     if isinstance(port.target, int):
         return [port.target]
     return [number for _, number in resolve(NamedPort(port.protocol, port.target), pod)]

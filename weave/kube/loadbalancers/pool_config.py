@@ -18,12 +18,12 @@ _POOL_NAME = re.compile(r"[a-z0-9][a-z0-9.-]*")
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class PoolConfig:
     """The pools of external IPs, and which services may use them."""
 
     ranges: AddressRanges
     """The ranges for services that name no pool."""
-    takes_all: bool
+    is_default_class: bool
     """Services without a `loadBalancerClass` also get IPs."""
     pools: Mapping[str, AddressRanges] = field(default_factory=dict, hash=False)
     """The named pools. They may overlap each other and `ranges`."""
@@ -39,7 +39,9 @@ def union(*pools: AddressRanges) -> AddressRanges:
     return AddressRanges(tuple(dict.fromkeys(part for pool in pools for part in pool.parts)))
 
 
-def read_offer(text: str, pods: Iterable[IPNetwork], *, takes_all: bool, variable: str = VARIABLE) -> Offer:
+def read_pool_config(
+    text: str, pods: Iterable[IPNetwork], *, is_default_class: bool, variable: str = VARIABLE
+) -> PoolConfig:
     """Parse the value of EXTERNAL_RANGE; raise `LocalError` if it is invalid."""
     try:
         ranges = parse_ranges(text)
@@ -53,26 +55,28 @@ def read_offer(text: str, pods: Iterable[IPNetwork], *, takes_all: bool, variabl
             raise LocalError(
                 f"{variable}={text} overlaps with the pod range {network}; use free addresses of the nodes' LAN"
             )
-    return Offer(ranges, takes_all)
+    return PoolConfig(ranges, is_default_class)
 
 
-def offer_from_environment(environ: Mapping[str, str], pods: Sequence[IPNetwork], *, takes_all: bool) -> Offer:
+def pool_config_from_environment(
+    environ: Mapping[str, str], pods: Sequence[IPNetwork], *, is_default_class: bool
+) -> PoolConfig:
     """Parse the variables EXTERNAL_RANGE (also under its older name) and EXTERNAL_POOLS.
 
     Raise `LocalError` if a value is invalid, or if the values conflict.
     """
-    offers = {
-        read_offer(environ[name], pods, takes_all=takes_all, variable=name)
+    pool_configs = {
+        read_pool_config(environ[name], pods, is_default_class=is_default_class, variable=name)
         for name in (VARIABLE, ALIAS)
         if environ.get(name, "").strip()
     }
-    if len(offers) > 1:
+    if len(pool_configs) > 1:
         raise LocalError(
             f"{VARIABLE}={environ[VARIABLE]} conflicts with {ALIAS}={environ[ALIAS]}, an older name of "
             f"the same option; remove {ALIAS}: kubectl -n kube-system edit configmap weave-net-options"
         )
-    offer = offers.pop() if offers else read_offer("", pods, takes_all=takes_all)
-    return replace(offer, pools=_read_pools(environ.get(POOLS_VARIABLE, ""), pods))
+    pool_config = pool_configs.pop() if pool_configs else read_pool_config("", pods, is_default_class=is_default_class)
+    return replace(pool_config, pools=_read_pools(environ.get(POOLS_VARIABLE, ""), pods))
 
 
 def _read_pools(text: str, pods: Sequence[IPNetwork]) -> dict[str, AddressRanges]:
@@ -80,7 +84,7 @@ def _read_pools(text: str, pods: Sequence[IPNetwork]) -> dict[str, AddressRanges
     pools: dict[str, AddressRanges] = {}
     for entry in filter(None, map(str.strip, re.split(r"[;\n]", text))):
         name, _, value = map(str.strip, entry.lower().partition("="))
-        ranges = read_offer(value, pods, takes_all=False, variable=f"{POOLS_VARIABLE}: {name}").ranges
+        ranges = read_pool_config(value, pods, is_default_class=False, variable=f"{POOLS_VARIABLE}: {name}").ranges
         if not ranges or not _POOL_NAME.fullmatch(name):
             raise LocalError(
                 f"{POOLS_VARIABLE}: {entry!r} is not a pool; write NAME=RANGES, such as "
