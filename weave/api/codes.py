@@ -656,6 +656,14 @@ IPAM_SUBNET_FULL = FindingType(
     "{subnet} is full: {wait} for an address",
     remedy="detach unused containers, or {larger}",
 )
+IPAM_AWAITING_NETWORK = FindingType(
+    "ipam-awaiting-network",
+    "addresses",
+    BROKEN,
+    "this host has lost its state file, and waits for its peers before it allocates from {range}",
+    remedy="start the other hosts, or run `weave connect HOST`; if this host is really alone, restart its router with "
+    "`--ipalloc-init consensus=1`",
+)
 IPAM_ONLY_OBSERVERS = FindingType(
     "ipam-only-observers",
     "addresses",

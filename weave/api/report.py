@@ -173,7 +173,9 @@ class IpamReport(TypedDict):
 
     Status: str
     Code: NotRequired[str]
-    """`Status` as a code: ready, idle, awaiting-consensus, syncing, waiting, owners-unreachable, conflict or cloned."""
+    """`Status` as a code: ready, idle, awaiting-consensus, awaiting-network, syncing, waiting, owners-unreachable,
+    conflict or cloned.
+    """
     Range: str
     RangeNumIPs: int
     ActiveIPs: int

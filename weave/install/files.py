@@ -24,6 +24,7 @@ from weave.install.layout import (
     POLICY,
     PREVIOUS_PASSWORD,
     RUNTIME,
+    STARTED,
     STATE,
     UNIT_DIRECTORY,
     UNITS,
@@ -157,6 +158,7 @@ def undo(package: Package, root: Path) -> Iterator[str]:
                 )
         if not (_under_root(root, STATE) / "weave.db").exists():
             (_under_root(root, STATE) / "router.log").unlink(missing_ok=True)
+        _under_root(root, STARTED).unlink(missing_ok=True)
         for directory in (POLICY, CONFIGURATION, STATE, RUNTIME):
             with suppress(OSError):  # the directory is not empty
                 _under_root(root, directory).rmdir()

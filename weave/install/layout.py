@@ -19,6 +19,8 @@ ENVIRONMENT = Path(SERVICE_OPTIONS)
 PASSWORD = CONFIGURATION / "password"
 PREVIOUS_PASSWORD = CONFIGURATION / "password.previous"
 """The password that a cluster had before it joined another cluster."""
+STARTED = CONFIGURATION / "started"
+"""The router creates this file at its first start, to notice a later loss of the state directory."""
 POLICY = CONFIGURATION / "policy"
 STATE = Path("/var/lib/weave")
 RUNTIME = Path("/run/weave")

@@ -10,6 +10,8 @@ from itertools import islice
 from weave.addresses import IPInterface, IPNetwork, ip_network
 from weave.ipam.blocks import AddressRange, blocks_between
 from weave.ipam.bootstrap.bootstrap import Bootstrap
+from weave.ipam.bootstrap.initial_allocation import InitialAllocation
+from weave.ipam.bootstrap.modes import Rejoin
 from weave.ipam.bootstrap.startup_sync import StartupSync
 from weave.ipam.limits import MAX_CONFLICTS_SHOWN
 from weave.ipam.ownership import Ownership
@@ -21,6 +23,11 @@ from weave.names import PeerName
 ALL_LOST = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
 WAITING = "waiting for IP(s) to become available"
 SYNCING = "asking the other peers whether this one still owns its addresses; continues within a minute in any case"
+RESET_NEWER = (
+    "if a host has lost its state file, run `weave reset` on that host and on the hosts that joined it since, and "
+    "launch them again; otherwise reset the side whose ring was created last"
+)
+"""The advice if the ring with fewer connected hosts seems to be the older one."""
 CLONED = (
     "another machine runs with the key of this peer and owns the same addresses, so allocation is suspended on "
     "both; stop the clone and delete its state directory, and allocation resumes on the original"
@@ -124,6 +131,12 @@ class IpamStatus:
         raise NotImplementedError
 
     def _status_without_ring(self) -> tuple[str, str]:
+        if isinstance(mode := self.bootstrap.mode, Rejoin):
+            return "awaiting-network", (
+                f"waiting for peers: the state file is new, but {mode.evidence} shows that this host was in a network "
+                "before; start the other hosts, or run `weave connect HOST`; if this host is really alone, restart its "
+                "router with --ipalloc-init consensus=1"
+            )
         if not (self.address_requests.pending or self.address_requests.waiting_for_ring):
             return "idle", "idle"
         paxos = self._paxos()
@@ -183,18 +196,24 @@ class IpamStatus:
         found = self.bootstrap.competing_ring(ownership.initial)
         assert found is not None, "another ring supersedes the local ring"
         peer, other = found
-        if other.network != ownership.initial.network:
+        if other.network != ownership.initial.network and not self._predates(ownership.initial, other):
             return (
                 f"{self.name(peer)} runs a ring of the range {other.network}, but this peer uses "
                 f"{ownership.initial.network}; allocation is suspended here: run `weave reset` on this side and "
                 f"launch with --ipalloc-range {other.network}"
             )
         remote, local = (len(self.bootstrap.ring_peers(ring.ring_id)) for ring in (other, ownership.initial))
+        advice = "run `weave reset` on this side and launch again, or reset the other side to keep the local ring"
+        if self._predates(ownership.initial, other):
+            advice = RESET_NEWER
         return (
             f"{self.name(peer)} runs another ring (connected hosts: {remote} in that ring, {local + 1} in the "
-            "local ring); allocation is suspended here: run `weave reset` on this side and launch again, or reset "
-            "the other side to keep the local ring"
+            f"local ring); allocation is suspended here: {advice}"
         )
+
+    def _predates(self, ring: InitialAllocation, other: InitialAllocation) -> bool:
+        assert self.ownership is not None, "only a member of a ring compares rings"
+        return self.bootstrap.predates(ring, other, self.ownership.initial)
 
     def _conflicts(self) -> Iterator[str]:
         ownership = self.ownership
@@ -205,7 +224,10 @@ class IpamStatus:
             return
         found = self.bootstrap.competing_ring(ownership.initial)
         if found is not None and not conflict:
-            yield f"{self.name(found[0])} runs another ring; run `weave reset` on that host and launch it again"
+            peer, other = found
+            is_older = self._predates(other, ownership.initial)
+            advice = RESET_NEWER if is_older else "run `weave reset` on that host and launch it again"
+            yield f"{self.name(peer)} runs another ring; {advice}"
         for block, loser in sorted(ownership.disputed.items()):
             held = ownership.ring.get(block)
             if held is not None:

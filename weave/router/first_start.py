@@ -5,7 +5,7 @@ peer. It also refuses the default range if a route of this host overlaps it. A h
 skips these checks, and starts even if a VPN route now overlaps the range.
 
 The host count for the initial IPAM consensus is derived from the configured peers. This host counts once, even if it is
-listed as a peer.
+listed as a peer. A host that would create the ring alone waits for its peers instead if it has lost its state file.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -20,6 +20,7 @@ from weave.config.settings import Settings
 from weave.controllers.containers.range_watch import is_inside
 from weave.errors import LocalError
 from weave.ipam import Consensus
+from weave.ipam.bootstrap.modes import Rejoin
 from weave.ipam.encoding.rows import table_names
 from weave.mesh.dialing.dial_address import dial_key, split_key
 from weave.net import ForeignRoute
@@ -36,12 +37,13 @@ async def prepare(
     store: Store,
     own: Mapping[IPAddress, str],
     routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]],
+    earlier_network: str = "",
 ) -> Settings:
     """Validate the IPAM range at a host's first start; return the settings with the initial IPAM host count.
 
     Raise `LocalError` if the range contains an IP of this host or of a configured peer, or if the range is the default
     and this host has a route into it. `own` maps this host's IPs to their devices. If this host has already joined a
-    network, return the settings unchanged.
+    network, return the settings unchanged. `earlier_network` is the evidence that this host has lost its state file.
     """
     for range_ in settings.ipalloc_range:
         _, _, division, _ = table_names(range_.version)
@@ -51,7 +53,10 @@ async def prepare(
         refuse_routed(settings.ipalloc_range, routes_into)
     found = await _resolve(settings.peers, settings.port)
     refuse_taken(settings.ipalloc_range, own, found)
-    return count_hosts(settings, own, found)
+    settings = count_hosts(settings, own, found)
+    if earlier_network and settings.counts_peers and settings.ipalloc_init == Consensus(1):
+        return replace(settings, ipalloc_init=Rejoin(earlier_network))
+    return settings
 
 
 def refuse_routed(ranges: Sequence[IPNetwork], routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]]) -> None:

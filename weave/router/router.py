@@ -38,7 +38,7 @@ from weave.net import Datapath, DatapathConfig, VxlanProber, end_sleeve, wipe_li
 from weave.nft.hooks import Owner, tables
 from weave.nft.runner import remove
 from weave.page import Access, page_routes
-from weave.router import first_start, reserve
+from weave.router import earlier_network, first_start, reserve
 from weave.router.components import feature_operations, start_components
 from weave.router.control import RouterControl
 from weave.router.features import RouterFeatures
@@ -90,6 +90,7 @@ def remove_state(settings: Settings) -> None:
     settings.socket.with_name(LOG_LINK_NAME).unlink(missing_ok=True)
     for leftover in settings.state_dir.glob(settings.database.name + "*"):
         leftover.unlink()
+    earlier_network.remove_record(settings)
 
 
 async def serve_clients(
@@ -194,7 +195,7 @@ class Router:
         return probe_kernel()
 
     async def _run_with(self, store: Store, psks: tuple[bytes, ...], lock: HostLock) -> None:
-        state = await load_self(store, self._settings.database)
+        state = await load_self(store, self._settings.database, earlier_network.find_evidence(self._settings))
         me = state.identity.public.name
         ability = self._ability()
         config = self._datapath_config(me, ability)
@@ -203,7 +204,9 @@ class Router:
             datapath = await stack.enter_async_context(Datapath.open(config, grants=grants))
             if not any(state.inter_cluster_rows.values()):
                 first_start.refuse_network_range(self._settings.network_range, datapath.host_addresses())
-            settings = await first_start.prepare(self._settings, store, datapath.host_addresses(), datapath.routes_into)
+            settings = await first_start.prepare(
+                self._settings, store, datapath.host_addresses(), datapath.routes_into, state.earlier_network
+            )
             if ability is None:
                 await wipe_links(config)
                 secure = None
@@ -219,6 +222,7 @@ class Router:
                 components.set_ready(True)
                 log.info("ready", extra=fields(version=__version__, peer=me, nickname=self._settings.nickname))
                 notify(READY)
+                earlier_network.record_start(self._settings)
                 reserve.fill(self._settings.database)
                 await self._stopping.wait()
                 notify(STOPPING)

@@ -27,6 +27,8 @@ SEED_KEY = b"identity"
 INCARNATION_KEY = b"incarnation"
 NOTED_KEY = b"noted"
 """This row exists if each start is also recorded in the marker file (`weave.router.state`)."""
+EVIDENCE_KEY = b"earlier_network"
+"""This row names the evidence of an earlier network that the router found when it created the identity."""
 SEED_BYTES = 32
 INCARNATION_BYTES = 4
 log = logging.getLogger("weave.router")
@@ -93,18 +95,21 @@ class SelfState:
     """Increases with every start, so that new gossip entries supersede the entries of earlier starts."""
     targets: tuple[str, ...]
     mesh_rows: Mapping[str, Mapping[bytes, bytes]]
-    """The stored entries of the durable channels."""
+    """The stored entries of the durable channels, and the discovered peers."""
     is_copied: bool = False
     """Whether the state file was restored or copied. It may be outdated, or from another machine."""
     inter_cluster_rows: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=dict)
     """The stored entries of the inter-cluster mesh; empty unless the last router process had a `--cluster-name`."""
+    earlier_network: str = ""
+    """The evidence that this host has lost an earlier state file; empty if there was none."""
 
 
-async def load_self(store: Store, database: Path | None = None) -> SelfState:
+async def load_self(store: Store, database: Path | None = None, evidence: str = "") -> SelfState:
     """Load or create the local identity, increment the incarnation number, and store both.
 
     `database` is the path of the state file. If it is given, also detect whether the state file is a backup or a copy,
-    and record this start in a marker file beside the state file.
+    and record this start in a marker file beside the state file. `evidence` names what an earlier router left on this
+    host; it is stored with a new identity, because later starts find this router's own bridge.
     """
     rows = await store.read(SELF_TABLE)
     seed = rows.get(SEED_KEY) or secrets.token_bytes(SEED_BYTES)
@@ -119,12 +124,18 @@ async def load_self(store: Store, database: Path | None = None) -> SelfState:
     if note is not None and note.peer == identity.public.name:
         incarnation = max(incarnation, note.incarnation)
     incarnation += 1
-    await store.commit([Put(SELF_TABLE, SEED_KEY, seed), incarnation_row(incarnation)])
+    changes = [Put(SELF_TABLE, SEED_KEY, seed), incarnation_row(incarnation)]
+    if SEED_KEY in rows:
+        evidence = rows.get(EVIDENCE_KEY, b"").decode(errors="replace")
+    elif evidence:
+        changes.append(Put(SELF_TABLE, EVIDENCE_KEY, evidence.encode()))
+    await store.commit(changes)
     if database is not None and write_note(database, identity.public.name, incarnation) and NOTED_KEY not in rows:
         await store.commit([Put(SELF_TABLE, NOTED_KEY, b"")])  # only after the marker is durable
     targets = tuple(sorted(key.decode() for key in await store.read(TARGETS_TABLE)))
     mesh_rows = {table: await store.read(table) for table in TABLES}
-    return SelfState(identity, incarnation, targets, mesh_rows, was_copied, await InterClusterStore(store).read_all())
+    inter_cluster_rows = await InterClusterStore(store).read_all()
+    return SelfState(identity, incarnation, targets, mesh_rows, was_copied, inter_cluster_rows, evidence)
 
 
 def incarnation_row(incarnation: int) -> Put:

@@ -2,9 +2,10 @@ from ipaddress import ip_network
 
 import pytest
 
-from tests.unit.ipam.cluster import Faults, peer
+from tests.sim.world import World
+from tests.unit.ipam.cluster import Cluster, Faults, peer
 from tests.unit.ipam.scenes import allocated, answer, cluster_of, core_of, owners, seeded, status, wait
-from weave.ipam.bootstrap.modes import Consensus, Observer, Seed
+from weave.ipam.bootstrap.modes import Consensus, Observer, Rejoin, Seed
 from weave.ipam.limits import SEED_HOLDOFF_S
 
 
@@ -172,7 +173,38 @@ def test_a_stray_member_of_a_larger_ring_does_not_stop_a_network() -> None:
 
 @pytest.mark.parametrize(("joining", "inviting"), [(1, 2), (2, 1)])
 def test_of_two_single_hosts_the_host_that_joins_stops_allocating(joining: int, inviting: int) -> None:
-    cluster = cluster_of(Seed((peer(1),)), Seed((peer(2), peer(3))))
+    cluster = cluster_of(Seed((peer(1),)), Seed((peer(2),)))
     cluster.set_targets(joining, inviting)
     wait(cluster, 3)
     assert (status(cluster, inviting), status(cluster, joining).partition(":")[0]) == ("ready", "conflict")
+
+
+def test_host_that_lost_its_state_creates_no_ring_and_joins_the_earlier_one() -> None:
+    cluster = Cluster(World(1), [Rejoin("the bridge weave"), Seed((peer(2),))])
+    cluster.start(1)
+    request = cluster.allocate(1, "c")
+    wait(cluster, 120)
+    assert core_of(cluster, 1).view().code == "awaiting-network"
+    assert "the bridge weave" in status(cluster, 1)
+    cluster.start(2)
+    assert answer(cluster, request, within=10).startswith("10.32.0.")
+    assert core_of(cluster, 1).view().code == "ready"
+
+
+@pytest.mark.parametrize(("reborn", "intact"), [(1, 2), (2, 1)])
+def test_ring_of_a_host_that_lost_its_state_yields_to_the_intact_ring(reborn: int, intact: int) -> None:
+    inits = {reborn: Seed((peer(reborn),)), intact: Seed((peer(9),))}
+    cluster = cluster_of(inits[1], inits[2])
+    cluster.set_targets(intact, reborn)
+    wait(cluster, SEED_HOLDOFF_S + 3)
+    assert "run `weave reset` on this side" in status(cluster, reborn)
+    assert "run `weave reset` on that host" in core_of(cluster, intact).view().conflicts[0]
+    assert not core_of(cluster, intact).is_superseded
+
+
+def test_outnumbered_intact_ring_is_not_advised_to_reset() -> None:
+    reborn = Seed((peer(1),))
+    cluster = cluster_of(reborn, reborn, Seed((peer(3), peer(9))))
+    wait(cluster, SEED_HOLDOFF_S + 3)
+    for number in (1, 3):
+        assert "if a host has lost its state file" in core_of(cluster, number).view().conflicts[0]

@@ -13,6 +13,7 @@ from weave.config.settings import parse_settings
 from weave.controllers.containers.range_watch import is_harmful
 from weave.errors import LocalError
 from weave.ipam import Consensus
+from weave.ipam.bootstrap.modes import Rejoin
 from weave.ipam.encoding.rows import table_names
 from weave.net import ForeignRoute
 from weave.router import first_start
@@ -32,7 +33,7 @@ class NameServer(trio.abc.HostnameResolver):
         raise NotImplementedError
 
 
-def prepared(*words: str, store: MemoryStore | None = None, routes: tuple[str, ...] = ()) -> object:
+def prepared(*words: str, store: MemoryStore | None = None, routes: tuple[str, ...] = (), evidence: str = "") -> object:
     async def prepare() -> object:
         trio.socket.set_custom_hostname_resolver(NameServer())
         return (
@@ -41,6 +42,7 @@ def prepared(*words: str, store: MemoryStore | None = None, routes: tuple[str, .
                 store or MemoryStore(),
                 OWN,
                 lambda _: [ForeignRoute(ip_network(route), "tun0", ()) for route in routes],
+                evidence,
             )
         ).ipalloc_init
 
@@ -101,3 +103,16 @@ def test_the_default_range_is_refused_only_if_a_route_overlaps_it() -> None:
 def test_a_route_is_reported_if_it_takes_packets_for_containers(destination: str, address: str, harmful: bool) -> None:
     route = ForeignRoute(ip_network(destination), "tun0", (ip_address(address),))
     assert is_harmful(route, ip_network("10.32.0.0/12"), [ip_address("10.32.0.1")]) is harmful
+
+
+@pytest.mark.parametrize(
+    ("args", "mode"),
+    [
+        ([], Rejoin("the bridge weave")),
+        (["self.example"], Rejoin("the bridge weave")),
+        (["192.0.2.2"], Consensus(2)),
+        (["--ipalloc-init=consensus=1"], Consensus(1)),
+    ],
+)
+def test_host_with_evidence_of_an_earlier_network_creates_no_ring_alone(args: list[str], mode: object) -> None:
+    assert prepared(*args, evidence="the bridge weave") == mode

@@ -87,3 +87,10 @@ def test_disk_that_takes_no_note_keeps_the_router_from_nothing(tmp_path: Path) -
     assert started(store, tmp_path / "weave.db").incarnation == 2
     shutil.rmtree(tmp_path)
     assert started(store, tmp_path / "weave.db").incarnation == 3
+
+
+@pytest.mark.parametrize("first", ["", "the bridge weave"])
+async def test_only_evidence_at_the_first_start_counts(first: str) -> None:
+    store = MemoryStore()
+    await load_self(store, evidence=first)
+    assert (await load_self(store, evidence="the router's own bridge")).earlier_network == first

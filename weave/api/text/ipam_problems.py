@@ -14,6 +14,9 @@ def address_problems(ipam: IpamReport) -> Iterator[FindingReport]:
     is_suspended = code in ("conflict", "cloned")
     for conflict in ipam["Conflicts"] or ([ipam["Status"]] if is_suspended else []):
         yield codes.IPAM_CONFLICT.finding(conflict=conflict)
+    if code == "awaiting-network":
+        yield codes.IPAM_AWAITING_NETWORK.finding(range=ipam["Range"])
+        return
     if code == "syncing":
         return  # this resolves itself within a minute
     lost = [owner for owner in ipam["Owners"] if not owner["Reachable"]]

@@ -59,10 +59,10 @@ class Bootstrap:
         self.targets: frozenset[PeerName] = frozenset()
         """The peers that the operator configured this peer to connect to."""
         self._joining: set[PeerName] = set()
-        """The remote peers that have a target in another ring."""
+        """The remote peers that yield to another ring."""
         self._me = me
         self._address_range = address_range
-        self._mode = mode
+        self.mode = mode
         self._outbox = outbox
         self._keys = EntryKeys(address_range)
         self._rows = Rows(address_range)
@@ -114,7 +114,7 @@ class Bootstrap:
             self.paxos.step(now)
             initial = self._choose(is_synced)
         self._publish_vote(is_over=initial is not None)
-        is_waiting = is_needed and isinstance(self._mode, Observer) and initial is None
+        is_waiting = is_needed and isinstance(self.mode, Observer) and initial is None
         self._outbox.publish(self._keys.observer, encode_observer(self._address_range.network) if is_waiting else None)
         if initial is not None:
             self._outbox.persist(self._rows.initial_allocation(initial))
@@ -137,8 +137,8 @@ class Bootstrap:
 
     def _choose(self, is_synced: bool) -> InitialAllocation | None:
         """Return the initial allocation of the ring to join, or None if there is no ring yet."""
-        if isinstance(self._mode, Seed):
-            return InitialAllocation.among(self._address_range.network, self._mode.names)
+        if isinstance(self.mode, Seed):
+            return InitialAllocation.among(self._address_range.network, self.mode.names)
         local = {initial.ring_id: initial for initial in self._known() if self._has_local_range(initial)}
         live = self._live_rings()
         if live:
@@ -176,7 +176,7 @@ class Bootstrap:
         """Return a ring's precedence. If rings compete, only the ring with the highest precedence may allocate.
 
         The ring with more reachable members wins, so that one misconfigured host cannot stop allocation in a whole
-        network. In a tie, a ring loses if one of its members is configured to connect to a member of the other ring.
+        network. In a tie, a ring loses if one of its members yields (`publish_joining`).
         All connected peers compute the same result.
         """
         members = self.ring_peers(ring.ring_id)
@@ -184,13 +184,31 @@ class Bootstrap:
         return len(members) + is_local, not is_joining, ring.rank
 
     def publish_joining(self, local: InitialAllocation) -> None:
-        """Gossip whether this peer is configured to connect to a member of a competing IPAM ring.
+        """Gossip whether this peer yields to a competing IPAM ring. Peers use this flag to break a tie.
 
-        Peers use this flag to break a tie between competing rings.
+        A peer yields if the competing ring predates its own. If neither ring predates the other, a peer yields if it is
+        configured to connect to a member of the competing ring.
         """
         self._outbox.publish(self._keys.joining, JOINING if self._is_joining(local) else None)
 
+    def predates(self, ring: InitialAllocation, other: InitialAllocation, local: InitialAllocation) -> bool:
+        """Return whether `ring` has outlived one of its initial peers and `other` has not. `local` is this peer's ring.
+
+        That is the case after a first host has lost its state file, and has created `other` under a new peer name.
+        """
+        return self._lacks_initial_peer(ring, local) and not self._lacks_initial_peer(other, local)
+
+    def _lacks_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
+        members = {*self.ring_peers(ring.ring_id), *([self._me] if ring == local else [])}
+        return not members.issuperset(ring.peers)
+
     def _is_joining(self, local: InitialAllocation) -> bool:
+        others = self._live_rings() - {local.ring_id}
+        competing = [ring for ring in self._known() if ring.ring_id in others]
+        if any(self.predates(ring, local, local) for ring in competing):
+            return True
+        if any(self.predates(local, ring, local) for ring in competing):
+            return False
         return any(
             self.hints[peer].ring_id != local.ring_id for peer in self.targets & self._reachable if peer in self.hints
         )

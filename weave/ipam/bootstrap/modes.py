@@ -25,4 +25,12 @@ class Observer:
     """The mode in which a peer never votes: it waits for the other peers to create the ring, then requests IPs."""
 
 
+@dataclass(frozen=True, slots=True)
+class Rejoin(Observer):
+    """The mode of a first host that has lost its state file: it waits for the ring of its earlier network."""
+
+    evidence: str
+    """What the earlier router left on this host."""
+
+
 InitMode: TypeAlias = Consensus | Seed | Observer

@@ -1,0 +1,59 @@
+"""Find evidence that a host with a new state file was part of a network before.
+
+A first host has no configured peers, so it would create a new IPAM ring and allocate addresses that the other hosts
+use. With such evidence it waits for those hosts instead (`weave.ipam.bootstrap.modes.Rejoin`). `weave reset` removes
+all evidence.
+"""
+
+import logging
+from pathlib import Path
+
+from weave.config.settings import Settings
+from weave.install import environment
+from weave.install.layout import ENVIRONMENT, STARTED, STATE
+from weave.logs import fields
+from weave.net.bridge import devices
+from weave.netlink.connection import Netlink
+from weave.router.state import read_note
+
+log = logging.getLogger("weave.router")
+
+STARTED_TEXT = "The router has run on this host. `weave reset` removes this file.\n"
+
+
+def find_evidence(settings: Settings) -> str:
+    """Name something that an earlier router left on this host; return an empty string if there is nothing.
+
+    Call this before the router creates the bridge and records its start.
+    """
+    with Netlink() as netlink:
+        if devices.find_device(netlink, settings.bridge) is not None:
+            return f"the bridge {settings.bridge}"
+    if read_note(settings.database) is not None:
+        return f"the start marker in {settings.state_dir}"
+    return str(STARTED) if _is_installed(settings.state_dir) and STARTED.exists() else ""
+
+
+def record_start(settings: Settings) -> None:
+    """Leave evidence outside the state directory, if `weave install` has set up this router. A failure is not fatal."""
+    if not _is_installed(settings.state_dir) or STARTED.exists():
+        return
+    try:
+        STARTED.write_text(STARTED_TEXT, encoding="utf-8")
+    except OSError as exc:
+        log.warning("cannot record the first start of the router", extra=fields(reason=exc))
+
+
+def remove_record(settings: Settings) -> None:
+    """Remove the file that `record_start` wrote."""
+    if _is_installed(settings.state_dir) and STARTED.exists():
+        STARTED.unlink()
+
+
+def _is_installed(state_dir: Path) -> bool:
+    """Return whether this state directory belongs to the service of `weave install`, rather than to a lab."""
+    try:
+        options = ENVIRONMENT.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return False
+    return state_dir == Path(environment.options_for_reset(options).get("--state-dir", STATE))
