@@ -10,6 +10,7 @@ import sys
 import time
 
 from tests.sim.addresses import ADDRESS_SCENARIOS
+from tests.sim.departures import departures
 from tests.sim.joined import joined_clusters
 from tests.sim.large import large
 from tests.sim.scenarios import SCENARIOS
@@ -17,6 +18,7 @@ from tests.sim.world import World
 
 SCENARIOS["large"] = large
 SCENARIOS["clusters"] = joined_clusters
+SCENARIOS["departures"] = departures
 SCENARIOS.update(ADDRESS_SCENARIOS)
 GROUPS = {"all": list(SCENARIOS), "addresses": list(ADDRESS_SCENARIOS)}
 

@@ -62,6 +62,11 @@ class Ledger:
         self.granted += user is None
         self.allocations[address] = (host, ident)
 
+    def remove(self, host: str) -> None:
+        """Forget a host that has left for good."""
+        del self.hosts[host]
+        self._owned.pop(host, None)
+
     def held_by(self, host: str) -> dict[int, str]:
         """Return what a host was promised."""
         return {address: ident for address, (user, ident) in self.allocations.items() if user == host}
@@ -210,6 +215,14 @@ class Allocator:
     def take_over(self, peer: PeerName) -> None:
         """Take the space of another peer, as `weave rmpeer` does; a refusal changes nothing."""
         self._feed(self.core.takeover(self._new_request(""), peer, self.node.world.now))
+
+    def hand_over(self) -> None:
+        """Give this host's space to another peer, as `weave reset` does."""
+        self._feed(self.core.hand_over(self._new_request(""), self.node.world.now))
+
+    def is_idle(self) -> bool:
+        """Return whether every request has its answer."""
+        return not self._waiting
 
     def waiting(self) -> list[str]:
         """Return who waits for an address."""

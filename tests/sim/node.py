@@ -29,6 +29,7 @@ from weave.mesh.effects import (
     Resumed,
     Send,
 )
+from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.limits import SUSPENDED_S
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 
@@ -97,6 +98,8 @@ class Node:
         self.targets = targets
         self.disk = disk or Disk()
         self.config = config
+        self.features: dict[str, bool] = {COLLECTS_DEPARTED: True}
+        """The capabilities for the next start; an older router has none."""
         self.is_up = False
         self.is_copied = False
         """Whether the disk was copied into place since the last start."""
@@ -141,6 +144,7 @@ class Node:
             addresses=(self.ip,),
             protocol_min=self._protocol[0],
             protocol_max=self._protocol[1],
+            features=self.features,
         )
         self.core = MeshCore(
             me=self.me,
@@ -221,6 +225,9 @@ class Node:
 
     def send(self, destination: PeerName, kind: str, payload: bytes) -> None:
         self._run(self.core.send(destination, kind, payload, self.world.now))
+
+    def retire(self) -> None:
+        self._run(self.core.retire(self.world.now))
 
     def commit(self, changes: Sequence[Change], then: Callable[[], None] | None = None) -> None:
         """Write rows; `then` runs once they are durable, and never if the node crashes before."""

@@ -7,6 +7,7 @@ import pytest
 
 from tests.sim.addresses import ADDRESS_SCENARIOS
 from tests.sim.containers import HostAllocator
+from tests.sim.departures import departures
 from tests.sim.world import InvariantBroken, World
 from weave.ipam.core import IpamCore
 from weave.ipam.effects import Effect
@@ -48,3 +49,7 @@ def test_router_that_ignores_what_it_learns_is_found(
     monkeypatch.setattr(place, method, ignore)
     with pytest.raises(InvariantBroken):
         ADDRESS_SCENARIOS[scenario](World(seed), PEERS)
+
+
+def test_hosts_that_join_and_leave_are_collected() -> None:
+    departures(World(1), 60)

@@ -19,7 +19,7 @@ class Synced:
     """An event that is set `CATCH_UP_S` after the first peer is reachable, or `SYNC_TIMEOUT_S` after start-up."""
 
     def __init__(self, local_peer: PeerName, *, expects_peers: bool) -> None:
-        """A host without configured peers (`expects_peers` is false) counts as synced immediately."""
+        """A host without configured or stored peers (`expects_peers` is false) counts as synced immediately."""
         self._local_peer = local_peer
         self._has_peer = trio.Event()
         self._event = trio.Event()

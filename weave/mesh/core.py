@@ -6,7 +6,7 @@ most decisions; the core calls them in the right order. Invalid input from other
 raises.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING
@@ -15,6 +15,7 @@ from store.changes import Change
 from weave.addresses import join_host_port
 from weave.mesh import limits
 from weave.mesh.connections import Connection, Connections
+from weave.mesh.dialing import stored_peers
 from weave.mesh.dialing.dial_address import gossiped_key, key_host
 from weave.mesh.dialing.planner import Planner, PlannerConfig
 from weave.mesh.effects import Changed, CloneSeen, Close, Commit, Dial, Effect, Foreign, IncarnationBumped, Resumed
@@ -82,8 +83,10 @@ class MeshCore(MeshStatus):
         self._relays = Relays(me.name, network, connections, sender, rng)
         self._unicast = UnicastRouter(me.name, network, connections, sender, effects, gossip.refused)
         self._membership = MeshMembership(
-            network, connections, gossip, self._relays, effects, discovery=config.discovery, now=now
+            network, connections, gossip, self._relays, effects, me=me.name, config=config, now=now
         )
+        self._stored_peers = stored_peers.StoredPeers((restored or {}).get(stored_peers.TABLE, {}))
+        self._planner.restore(self._stored_peers.addresses, now)
         self._heartbeats = Heartbeats(connections, gossip, sender, rng, now)
         self._is_planning_due = True
         self._clone_reported = False
@@ -97,10 +100,10 @@ class MeshCore(MeshStatus):
     def start(self, now: float) -> list[Effect]:
         """Announce this peer to the mesh, and pass the stored gossip entries to listeners. Call once, at start-up."""
         self._now = now
-        self._gossip.cover(self._network.reachable)
-        restored = ((name, tuple(channel.changes())) for name, channel in self._gossip.channels())
-        self._effects += [Changed(name, changes) for name, changes in restored if changes]
         self._membership.publish_peer(self._me, now)
+        self._membership.collect_departed(now)
+        restored = ((name, tuple(channel.changes())) for name, channel in self._gossip.channels() if channel.durable)
+        self._effects += [Changed(name, changes) for name, changes in restored if changes]
         return self._finish()
 
     def add_features(self, features: Mapping[str, Plain]) -> None:
@@ -110,14 +113,18 @@ class MeshCore(MeshStatus):
     def advertise(self, addresses: tuple[str, ...], now: float) -> list[Effect]:
         """Publish the underlay addresses of this peer."""
         self._now = now
-        self._me = replace(self._me, addresses=addresses)
-        self._membership.publish_peer(self._me, now)
-        return self._finish()
+        return self._republish(replace(self._me, addresses=addresses))
 
     def set_feature(self, name: str, value: Plain, now: float) -> list[Effect]:
         """Set one of the capabilities that this peer advertises, and gossip the change. Call this after `start`."""
-        self.add_features({name: value})
-        return self.advertise(self._me.addresses, now)
+        self._now = now
+        return self._republish(replace(self._me, features={**self._me.features, name: value}))
+
+    def _republish(self, me: LocalPeer) -> list[Effect]:
+        """Replace this peer's description; raise `LocalError` and change nothing if other peers would reject it."""
+        self._membership.publish_peer(me, self._now)
+        self._me = me
+        return self._finish()
 
     def deadline(self) -> float:
         """Return the time to call `tick` next."""
@@ -156,6 +163,8 @@ class MeshCore(MeshStatus):
         if now >= self._membership.forget_due:
             self._clones.forget_old(now)
             self._membership.forget_unreachable(now)
+        if now >= self._membership.review_due:
+            self._membership.collect_departed(now)
         if now >= self._membership.discovery_due:
             self._planner.peers_known(self._membership.discover(now), now)
             self._is_planning_due = True
@@ -262,16 +271,20 @@ class MeshCore(MeshStatus):
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._now = now
         identities = self._gossip.identities
-        evicted = {
-            name for name in identities.names() - {self._me.name} if not is_kept(name, identities.of(name) or b"")
-        }
+        known = identities.names().union(self._stored_peers.addresses) - {self._me.name}
+        evicted = {name for name in known if not is_kept(name, identities.of(name) or b"")}
         for view in self._connections.views():
             connection = self._connections.get(view.conn)
             if connection is not None and view.peer in evicted:
                 self._close(connection, reason)
         self._membership.forget(sorted(evicted), now)
+        self._stop_dialling(evicted)
         self._refresh_graph()
         return self._finish()
+
+    def _stop_dialling(self, peers: Collection[PeerName]) -> None:
+        self._planner.peers_left(peers, self._now)
+        self._is_planning_due = True
 
     def _rejection(self, connection: Connection) -> str:
         """Return the reason to reject a new connection, or an empty string to accept it."""
@@ -317,10 +330,12 @@ class MeshCore(MeshStatus):
         """Set an entry of this peer in a channel, or withdraw it with None; raise `LocalError` if it is refused."""
         self._now = now
         self._rows += self._gossip.publish(channel, key, value, self._relays.next_hops, now)
+        self._membership.entries_merged(channel, (self._me.name,), now)
         return self._finish()
 
     def write_ahead_rows(self, channel: str, key: bytes, value: bytes | None) -> list[Change]:
         """Return the state file rows that persist a gossip entry. The caller stores them before it calls `publish`."""
+        self._gossip.check(channel, key, value)
         entry = self._gossip.authors[channel].draft(key, value)
         return [rows.identity_row(self._me.name, self._me.identity), rows.entry_row(channel, entry)]
 
@@ -404,6 +419,10 @@ class MeshCore(MeshStatus):
         self._rows += received.rows
         if received.changes:
             self._membership.entries_changed(message.channel, received.changes, self._now)
+        if received.is_new:
+            self._membership.entries_merged(message.channel, (group.owner for group in message.groups), self._now)
+        if message.channel == topology.CHANNEL and (retired := topology.withdrawn_peers(received.changes)):
+            self._stop_dialling(retired)
         if received.foreign:
             self._handle_foreign(message.channel, received)
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
@@ -458,6 +477,7 @@ class MeshCore(MeshStatus):
     def _plan(self) -> None:
         step = self._planner.plan(self._now)
         self._effects.extend(map(Dial, step.dial))
+        self._rows += self._stored_peers.update(self._planner.peers_to_store())
         for conn in step.close:
             connection = self._connections.get(conn)
             if connection is not None:

@@ -100,6 +100,16 @@ EXCHANGE_BACKOFF_MAX_S = 60.0
 # --- the life cycle of peers ------------------------------------------------------------------------------------
 FORGET_AFTER_S = 1800.0
 """An unreachable peer is forgotten after this time, which was also the lifetime of tombstones in Weave Net."""
+FORGET_RETIRED_AFTER_S = 30.0
+"""A peer that ran `weave reset` is forgotten after this time, in which anti-entropy spreads its last entries."""
+DEPARTURE_REVIEW_DELAY_S = 2.0
+"""The debounce delay before departed peers are determined again. Root hashes may differ for this long."""
+MAX_DEPARTED = 1024
+"""The maximum number of departed peers whose entries are retained, and of those that left tombstones of configuration.
+Together they fill a quarter of `MAX_OWNERS`.
+"""
+MAX_COLLECTED_ENTRIES = 1 << 16
+"""How many collected entries are recognised if an older router offers them again: eight for each of `MAX_OWNERS`."""
 FORGET_CHECK_S = 60.0
 """The time between two checks for peers to forget."""
 FLOOR_DELAY_S = 5.0

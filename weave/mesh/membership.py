@@ -1,19 +1,20 @@
 """Tracks which peers are in the mesh and how they are connected.
 
 `MeshMembership` publishes this peer's description and links, and applies those of other peers. It recomputes the
-graph when links change, and forgets peers that have been unreachable for a long time. Each step is debounced: its
-`*_due` attribute is the time at which it runs, or infinity if it is not scheduled.
+graph when links change, forgets peers that have been unreachable for a long time, and garbage-collects departed peers.
+Each step is debounced: its `*_due` attribute is the time at which it runs, or infinity if it is not scheduled.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from math import inf
 
 from weave.mesh import limits
 from weave.mesh.connections import Connections
-from weave.mesh.effects import Changed, Effect, PeersChanged
+from weave.mesh.effects import Changed, Commit, Effect, PeersChanged
+from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeers
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.gossip.replication import Gossip
-from weave.mesh.peers import LocalPeer
+from weave.mesh.gossip.replication import Gossip, Removed
+from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.routing.network import Addresses, Network, Reach
 from weave.mesh.routing.relays import Relays
@@ -31,10 +32,11 @@ class MeshMembership:
         relays: Relays,
         effects: list[Effect],
         *,
-        discovery: bool,
+        me: PeerName,
+        config: MeshConfig,
         now: float,
     ) -> None:
-        self.graph_due = self.links_due = self.discovery_due = inf
+        self.graph_due = self.links_due = self.discovery_due = self.review_due = inf
         self.forget_due = now + limits.FORGET_CHECK_S
         self.reach_changed_at = -inf
         """When a peer last became reachable or unreachable."""
@@ -43,13 +45,19 @@ class MeshMembership:
         self._gossip = gossip
         self._relays = relays
         self._effects = effects
-        self._discovery = discovery
+        self._me = me
+        self._discovery = config.discovery
+        self._departed = DepartedPeers(
+            [channel for _, channel in gossip.channels() if channel.durable], config.retention
+        )
+        self._excluded: frozenset[PeerName] = frozenset()
+        """The departed peers whose entries are neither hashed nor offered."""
         self._unreachable = UnreachablePeers()
         self._graph_done_at = self._links_done_at = self._discovery_done_at = -inf
 
     def deadline(self) -> float:
         """Return the next timer deadline: graph refresh, link publication, peer discovery or peer expiry."""
-        return min(self.graph_due, self.links_due, self.discovery_due, self.forget_due)
+        return min(self.graph_due, self.links_due, self.discovery_due, self.forget_due, self.review_due)
 
     # --- this peer -------------------------------------------------------------------------------------------
 
@@ -95,11 +103,12 @@ class MeshMembership:
         self._relays.graph_changed(reach, now)
         if reach.appeared or reach.vanished:
             self.reach_changed_at = now
-            self._gossip.cover(self._network.reachable)
+            self._exclude(self._excluded - self._network.reachable)
             self._unreachable.remove(reach.appeared)
             self._unreachable.add(reach.vanished, now)
             self._discover_soon(now)
         if reach.appeared or reach.vanished or reach.has_new_records:
+            self._review_soon(now)
             self._effects.append(PeersChanged(reach.appeared, reach.vanished))
         return reach
 
@@ -110,16 +119,54 @@ class MeshMembership:
         return self._network.addresses(self._gossip.root_of(topology.CHANNEL))
 
     def forget_unreachable(self, now: float) -> None:
-        """Remove the peers that have been unreachable for `FORGET_AFTER_S`."""
+        """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
         self.forget_due = now + limits.FORGET_CHECK_S
         self._unreachable.add(self._gossip.forgettable() - self._network.reachable, now)
-        self.forget(self._unreachable.pop_expired(now), now)
+        self.collect_departed(now)
+        self.forget(self._unreachable.pop_expired(now, self._gossip.retired()), now)
+
+    def entries_merged(self, channel: str, owners: Iterable[PeerName], now: float) -> None:
+        """Record that a channel has new entries of `owners`, which may change which peers have departed."""
+        replica = self._gossip.channel(channel)
+        if replica.durable and not self._network.reachable.issuperset(replica.owners):
+            self._departed.reconsider(owners)
+            self._review_soon(now)
+
+    def collect_departed(self, now: float) -> None:
+        """Exclude departed peers from anti-entropy, and delete their durable entries when these are due."""
+        self.review_due = inf
+        present = self._network.reachable.union(connection.peer for connection in self._connections)
+        departed = self._departed
+        if self._collects(self._me):
+            departed.review(present, self._gossip.retired(), now)
+        has_older_router = not all(map(self._collects, self._network.reachable))
+        if not has_older_router:
+            self._gossip.accept_collected()
+        for name in departed.pop_due(now, has_older_router=has_older_router):
+            self._report(self._gossip.collect(name, is_offered_again=has_older_router), now)
+        self._exclude(frozenset() if has_older_router else departed.names())
+
+    def _collects(self, name: PeerName) -> bool:
+        record = self._network.record(name)
+        return record is None or COLLECTS_DEPARTED in (record.features or ())
+
+    def _exclude(self, departed: frozenset[PeerName]) -> None:
+        self._excluded = departed
+        self._gossip.cover(self._network.reachable, departed)
+
+    def _review_soon(self, now: float) -> None:
+        self.review_due = min(self.review_due, now + limits.DEPARTURE_REVIEW_DELAY_S)
+
+    def _report(self, removed: Removed, now: float) -> None:
+        for channel, changes in removed.changes.items():
+            self.entries_changed(channel, changes, now)
+        if removed.rows:
+            self._effects.append(Commit(tuple(removed.rows)))
 
     def forget(self, names: Sequence[PeerName], now: float) -> None:
         """Remove the gossip entries of these peers from all channels that are not persisted."""
         for name in names:
-            for channel, changes in self._gossip.forget(name):
-                self.entries_changed(channel, changes, now)
+            self._report(self._gossip.forget(name), now)
         if names:
             self._effects.append(PeersChanged(forgotten=tuple(names)))
 
@@ -149,8 +196,12 @@ class UnreachablePeers:
         for name in names:
             self._since.pop(name, None)
 
-    def pop_expired(self, now: float) -> list[PeerName]:
-        """Remove and return, sorted, the peers that were unreachable for `FORGET_AFTER_S`."""
-        expired = sorted(name for name, since in self._since.items() if now - since >= limits.FORGET_AFTER_S)
+    def pop_expired(self, now: float, retired: Collection[PeerName] = ()) -> list[PeerName]:
+        """Remove and return, sorted, the peers that were unreachable for too long; `retired` peers expire sooner."""
+        expired = sorted(
+            name
+            for name, since in self._since.items()
+            if now - since >= (limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S)
+        )
         self.remove(expired)
         return expired

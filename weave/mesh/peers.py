@@ -1,7 +1,8 @@
 """The parameters of the mesh state machine: the local peer, a connection's remote peer, and the configuration."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import TypeAlias
 
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS
 from weave.names import PeerName
@@ -9,6 +10,11 @@ from weave.wire import Plain
 
 PROTOCOL_VERSION = 3
 """The version of the mesh protocol. Weave Net used 1 and 2."""
+
+RetentionRule: TypeAlias = Callable[[Iterable[tuple[PeerName, bytes, bytes]]], set[PeerName]]
+"""Given the (owner, key, value) entries of a durable channel, returns the peers that must not be garbage-collected."""
+Decoder: TypeAlias = Callable[[bytes, bytes], object]
+"""Decodes the key and value of an entry as its receivers do; raises `RemoteError` if they would reject the entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +70,10 @@ class MeshConfig:
         "services",
     )
     durable: frozenset[str] = frozenset({"drains", "egress", "imports", "ipam", "services"})
+    retention: Mapping[str, RetentionRule] = field(default_factory=dict)
+    """The retention rules by channel. A durable channel without a rule retains every entry that is not a tombstone."""
+    decoders: Mapping[str, Decoder] = field(default_factory=dict)
+    """The receivers' decoders by channel. This peer publishes no entry that its channel's decoder rejects."""
     discovery: bool = True
     conn_limit: int = 200
     default_port: int = 6783

@@ -93,6 +93,10 @@ class MeshStatus:
         """Return the dial state of the configured peer addresses, and of discovered peers that are not connected."""
         return self._planner.targets()
 
+    def has_stored_peers(self) -> bool:
+        """Return whether the state file lists discovered peers, which this peer dials after a restart."""
+        return bool(self._planner.peers_to_store())
+
     def unicast_routes(self) -> list[UnicastRoute]:
         """Return the next hop to every reachable peer."""
         return self._network.unicast_routes()

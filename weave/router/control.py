@@ -69,8 +69,11 @@ class RouterControl:
         for target in targets:
             dial_key(target, self.components.settings.port)
         self.components.mesh.forget(targets)
+        if self.components.inter_cluster is not None:
+            self.components.inter_cluster.forget(targets)
         async with self._storing_targets:
             await remember_targets(self.components.disk, (), targets, port=self.components.settings.port)
+        await self.components.persister.reconciler.reconcile_now()  # deletes the stored discovered peers
 
     def invite(self) -> Invitation:
         """Create a one-time token with which a new host can join the network.

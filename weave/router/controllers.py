@@ -50,9 +50,11 @@ from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.ipam import Allocators
+from weave.ipam.bootstrap.modes import Rejoin
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.effects import CloneSeen, Foreign, IncarnationBumped, LocalEvent, Resumed
+from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
@@ -72,6 +74,7 @@ from weave.net import (
     sleeve_psk,
 )
 from weave.net.containers.admission import has_policy_table
+from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, decoders
 from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRows
 from weave.router.state import SelfState, incarnation_row
@@ -83,7 +86,6 @@ if TYPE_CHECKING:
     from weave.net import SecureLinks
 
 IPAM_KIND = "ipam"
-IPAM_CHANNEL = "ipam"
 KEYS_KIND = "keys"
 """Message kind of the key exchange for encrypted links."""
 UID_BITS = 63
@@ -122,7 +124,13 @@ def mesh_core(
 ) -> MeshCore:
     """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
-    config = MeshConfig(discovery=not settings.no_discovery, conn_limit=settings.conn_limit, default_port=settings.port)
+    config = MeshConfig(
+        retention=RETENTION,
+        decoders=decoders(public.name),
+        discovery=not settings.no_discovery,
+        conn_limit=settings.conn_limit,
+        default_port=settings.port,
+    )
     if is_inter_cluster:
         config = replace(
             config,
@@ -142,6 +150,7 @@ def mesh_core(
             addresses=tuple(str(address) for address in addresses),
             version=__version__,
             features={
+                COLLECTS_DEPARTED: True,
                 ENCRYPTED: bool(settings.passwords),
                 CAN_SLEEVE: has_tap(),
                 CAN_VXLAN: not settings.no_vxlan,
@@ -283,7 +292,10 @@ class Controllers:
             is_restored=state.is_copied,
         )
         self.service_names = ServiceNames(store, self.record_store, cluster_zone)
-        self.synced = Synced(me, expects_peers=bool(self.targets))
+        self.expects_peers = (
+            bool(self.targets) or self.mesh.core.has_stored_peers() or isinstance(settings.ipalloc_init, Rejoin)
+        )
+        self.synced = Synced(me, expects_peers=self.expects_peers)
         self.name_servers = (
             None
             if self.record_store is None
@@ -358,7 +370,7 @@ class Controllers:
     def start_mesh(self) -> None:
         """Dial the configured peers. The components for the mesh and IPAM must be running."""
         self.mesh.connect(self.targets)
-        if self.ipam is not None and not self.targets:
+        if self.ipam is not None and not self.expects_peers:
             self.ipam.assume_standalone()
 
     @property

@@ -151,6 +151,14 @@ def test_a_failed_attach_leaves_nothing(shared: World) -> None:
     assert "nowhere" not in names_of(shared.report("h1"))
 
 
+def test_more_addresses_than_peers_accept_are_refused(shared: World, box: Box) -> None:
+    addresses = [f"192.168.77.{number}/24" for number in range(1, 66)]
+    shared.weave("h1", "attach", *addresses[:64], box.netns)
+    before = addresses_held(shared, "h1")
+    assert "up to 64" in shared.refused("h1", "attach", addresses[64], box.netns)
+    assert (len(box.addresses()), addresses_held(shared, "h1")) == (64, before)
+
+
 def test_the_namespace_of_the_host_itself_is_refused(shared: World) -> None:
     before = addresses_held(shared, "h1")
     output = shared.refused("h1", "attach", f"pid:{shared.pid('h1')}")

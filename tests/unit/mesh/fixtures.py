@@ -1,6 +1,7 @@
 """A few peers wired back to back in virtual time: every message is really encoded, decoded and delivered in order."""
 
 import heapq
+from dataclasses import replace
 from itertools import count
 from random import Random
 
@@ -8,6 +9,7 @@ from tests.sim.fakes import FakeSigner, FakeVerifier, identity_of
 from weave.mesh import messages
 from weave.mesh.core import MeshCore
 from weave.mesh.effects import Changed, Close, Commit, Deliver, Dial, Effect, PeersChanged, Send
+from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import Entry, write_entry
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 from weave.names import PeerName
@@ -87,12 +89,16 @@ class Wiring:
         uid = options.pop("uid", None)
         assert isinstance(incarnation, int)
         assert uid is None or isinstance(uid, int)
+        config = options.pop("config", MeshConfig(discovery=discovery))
+        assert isinstance(config, MeshConfig)
         me = local_peer(number, incarnation=incarnation, uid=uid)
+        if options.pop("collects", False):
+            me = replace(me, features={COLLECTS_DEPARTED: True})
         core = MeshCore(
             me=me,
             signer=FakeSigner(me.identity),
             verifier=FakeVerifier(),
-            config=MeshConfig(discovery=discovery),
+            config=config,
             rng=Random(number),
             now=self.now,
             **options,  # type: ignore[arg-type]

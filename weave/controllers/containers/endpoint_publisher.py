@@ -52,16 +52,20 @@ class EndpointPublisher:
         found = self._local.get(mac)
         return None if found is None else (found.container, found.interface)
 
+    def check(self, endpoint: Endpoint) -> None:
+        """Raise `LocalError` if an endpoint cannot be announced, for example because it has too many addresses."""
+        self._mesh.check(CHANNEL, *encode_endpoint(endpoint))
+
     def announce(self, endpoint: Endpoint) -> None:
         """Queue the announcement of a local endpoint to all peers.
 
-        Raise `LocalError` if the endpoint's gossip entry cannot be published, for example because it is too large.
+        A request that adds to an endpoint calls `check` first. This method raises no error, because the router must
+        start even if an earlier release has stored an endpoint that peers reject.
         """
         local = replace(endpoint, peer=self._me)
         if self._local.get(local.mac) == local:
             return
         key, value = encode_endpoint(local)
-        self._mesh.check(CHANNEL, key, value)
         self._forget(local.mac)
         self._local[local.mac] = local
         self._labels.update(local.labels.keys())
@@ -87,7 +91,7 @@ class EndpointPublisher:
         for key, value in pending.items():
             try:
                 self._mesh.publish(CHANNEL, key, value)
-            except LocalError as exc:  # other entries have filled the channel since the check
+            except LocalError as exc:  # the endpoint is invalid, or the channel has filled up since the check
                 log.warning(
                     "cannot gossip a container's MAC and IPs to other hosts", extra=fields(mac=key.hex(":"), reason=exc)
                 )

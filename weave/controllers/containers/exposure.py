@@ -6,7 +6,7 @@ network. Exposed IPs are stored, and restored when the router restarts.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
@@ -169,6 +169,7 @@ class HostExposure:
             held = frozenset(self._address_manager.lookup(EXPOSE_IDENT, None))
             refuse_other_lengths(requests, {*held, *self._exposed})
             addresses = [await self._reserved(request, held, undo) for request in requests]
+            self._endpoint_publisher.check(self._endpoint({*self._datapath.bridge_addresses(), *addresses}))
             names = (
                 []
                 if fqdn is None
@@ -281,15 +282,16 @@ class HostExposure:
                 await self._address_manager.release(EXPOSE_IDENT, address.ip)
         return hidden
 
+    def _endpoint(self, addresses: Iterable[IPInterface]) -> Endpoint:
+        return Endpoint(
+            mac=self._datapath.bridge_mac, addresses=tuple(addresses), container=EXPOSE_IDENT, interface="", peer=None
+        )
+
     def announce(self) -> None:
         """Announce the addresses of the bridge to the other peers and to the DNS server."""
         addresses = tuple(self._datapath.bridge_addresses())
         if addresses:
-            self._endpoint_publisher.announce(
-                Endpoint(
-                    mac=self._datapath.bridge_mac, addresses=addresses, container=EXPOSE_IDENT, interface="", peer=None
-                )
-            )
+            self._endpoint_publisher.announce(self._endpoint(addresses))
         else:
             self._endpoint_publisher.withdraw(self._datapath.bridge_mac, EXPOSE_IDENT, "")
         self.on_addresses(addresses)

@@ -153,6 +153,7 @@ class Containers:
             planned = self._planned(spec, before, request, gateway)
             if before is None:
                 self._refuse_mac_of_another(spec, planned.mac)
+            self._endpoint_publisher.check(endpoint_of(planned))
             names = self._names(planned)
             await self.on_attaching(planned)
             veth_pair: list[KernelAttachment] = []
@@ -171,6 +172,7 @@ class Containers:
                 left_out=tuple(route.destination for route in veth_pair[0].left_out),
             )
             if (attachment.mac, attachment.mtu, attachment.addresses) != (planned.mac, planned.mtu, planned.addresses):
+                self._endpoint_publisher.check(endpoint_of(attachment))
                 await self._records.write(attachment, names)
             if before is None:  # another container may have taken the same MAC in the meantime
                 self._refuse_mac_of_another(spec, attachment.mac)

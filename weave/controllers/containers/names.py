@@ -86,6 +86,8 @@ class NameRegistrar:
         not remove them.
         """
         rows = [self.record_store.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
+        for key, value in rows:
+            self._mesh.check(CHANNEL, key, value)
         return [Put(TABLE, key, value) for key, value in rows if key not in self._registered]
 
     def removal(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:

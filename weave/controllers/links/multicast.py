@@ -34,7 +34,7 @@ from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Datapath, Mac, Membership, Receivers, is_pruned
 from weave.system.reconciler import Reconciler
-from weave.wire import pack
+from weave.wire import WireError, pack
 
 log = logging.getLogger("weave.multicast")
 
@@ -51,6 +51,12 @@ QUERY_INTERVAL_S = 120.0
 SECOND_QUERY_AFTER_S = 5.0
 """A new bridge ignores IPv6 queries until it has sent one itself, after some 3 s."""
 _VALUE = pack({})
+
+
+def check_group(key: bytes) -> None:
+    """Raise `WireError` unless a gossip key names all groups, or a multicast group that can be pruned."""
+    if key != ALL_GROUPS and not (len(key) == MAC_BYTES and is_pruned(Mac(key))):
+        raise WireError(f"{key.hex(':')} is not the MAC of a multicast group that can be pruned")
 
 
 class GroupDirectory:
@@ -72,7 +78,9 @@ class GroupDirectory:
         if not is_member:
             self._members.get(owner, set()).discard(key)
             return True
-        if key != ALL_GROUPS and not (len(key) == MAC_BYTES and is_pruned(Mac(key))):
+        try:
+            check_group(key)
+        except WireError:
             return False
         self._members.setdefault(owner, set()).add(key)
         return True

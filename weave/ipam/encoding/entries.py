@@ -5,7 +5,7 @@
     paxos<family>                 the state of a voter        [range, expected, wants, promised, accepted, value]
     wish<family>                  a non-voter requests a ring [range]
     free<family>                  a peer's free space         [ring id, bits]
-    joining<family>               connects to another ring    []
+    joining<family>               yields to another ring      []
 
 The columns are the key, its meaning and its value. In a Paxos entry, `expected` is the configured number of voters, and
 `wants` says whether requests are waiting for the ring. `bits` is the bit length of the free address count.
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from weave import wire
-from weave.addresses import IPNetwork
+from weave.addresses import IPNetwork, ip_network
 from weave.ipam.blocks import AddressRange, Block
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
@@ -71,7 +71,7 @@ class HintEntry:
 
 @dataclass(frozen=True, slots=True)
 class JoiningEntry:
-    """A gossip entry that says whether a peer is configured to connect to a member of a competing IPAM ring."""
+    """A gossip entry that says whether a peer yields to a competing IPAM ring in a tie."""
 
     is_joining: bool
 
@@ -127,6 +127,15 @@ class EntryKeys:
     def _decode_hint(self, value: bytes) -> HintEntry:
         ring_id, bits = codec.fields(wire.unpack(value), "hint", 2)
         return HintEntry(codec.ring_id_of(ring_id), wire.expect_int(bits, "free bits", 0, self._address_range.bits + 1))
+
+
+_FAMILIES = tuple(EntryKeys(AddressRange(ip_network(everything))) for everything in ("0.0.0.0/0", "::/0"))
+
+
+def decode_entry(key: bytes, value: bytes) -> AnyEntry | None:
+    """Decode an entry of any range; return None for an unknown key; raise `RemoteError` if the entry is invalid."""
+    decoded = (keys.decode(key, value) for keys in _FAMILIES)
+    return next((entry for entry in decoded if entry is not None), None)
 
 
 def encode_range(ring_id: bytes, range_: Range) -> bytes:

@@ -2,7 +2,8 @@
 
 Each chosen neighbour has a `Candidate` with its addresses and dial history, whether it is connected or not. The module
 `neighbours` computes the neighbours, and replacements for unreachable ones. A neighbour that left the mesh is dialled
-for 24 more hours, because after a partition that may be the only chance to rejoin both sides.
+for 24 more hours, because after a partition that may be the only chance to rejoin both sides. After a restart,
+the stored neighbours count as lost until they are in the topology again.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from weave.mesh.dialing.attempts import NO_ADDRESS_TIMEOUT_S, Candidate
-from weave.mesh.dialing.dial_address import gossiped_key
+from weave.mesh.dialing.dial_address import gossiped_key, key_host
 from weave.mesh.dialing.neighbours import REJOIN_SHARE, Side, clockwise, desired_links, replacements, ring_sides
 
 if TYPE_CHECKING:
@@ -31,7 +32,10 @@ MAX_ADDRESSES = 8
 LOST_FOR_S = 24 * 3600.0
 """How long a lost neighbour is dialled."""
 MAX_LOST = 64
-"""The maximum number of lost neighbours to dial: twice the neighbours of a peer. The most recent are kept."""
+"""The maximum number of lost neighbours to dial, and of neighbours to store: twice the neighbours of a peer. The most
+recent are kept."""
+RESTORED_DIAL_DELAY_S = 1.0
+"""The delay before stored neighbours are dialled, so that a configured address of the same peer connects first."""
 MAX_BLOCKED = 1024
 """The maximum number of addresses that `weave forget` blocks; beyond it, the oldest may be dialled again."""
 
@@ -47,6 +51,12 @@ class Discovery:
         self._sides: list[Side] | None = None
         self._is_sparse = False
         self._blocked: dict[str, None] = {}
+        self._forgotten: dict[PeerName, str] = {}
+        """The peers that `weave forget` keeps from being stored or lost, each with the address that the user gave."""
+        self._returned: set[PeerName] = set()
+        """The lost neighbours that are in the topology again, until the next `choose`."""
+        self._addresses: dict[PeerName, tuple[str, ...]] = {}
+        """The last known addresses of the current and lost neighbours, including configured addresses."""
         self.candidates: dict[PeerName, Candidate] = {}
         """The neighbours that should be connected now."""
         self.lost: dict[PeerName, Candidate] = {}
@@ -62,14 +72,54 @@ class Discovery:
         if known.keys() != self._known.keys():
             self._sides = None
         self._known = known
-        left = {name: each for name, each in self.candidates.items() if each.was_connected}
-        lost = [(name, each) for name, each in {**self.lost, **left}.items() if name not in known]
+        self._returned.update(self.lost.keys() & known.keys())
+        left = {name: neighbour for name, neighbour in self.candidates.items() if neighbour.was_connected}
+        lost = [
+            (name, neighbour)
+            for name, neighbour in {**self.lost, **left}.items()
+            if name not in known and name not in self._forgotten
+        ]
         self.lost = dict(lost[-MAX_LOST:])
-        self.candidates = {name: each for name, each in self.candidates.items() if name in known}
+        self.candidates = {name: neighbour for name, neighbour in self.candidates.items() if name in known}
+        self._forgotten = {name: key for name, key in self._forgotten.items() if name in known}
         if self._blocked:
             claimed = {key for name in known for key in self.addresses_of(name)}
             self._blocked = {key: None for key in self._blocked if key in claimed}
         return True
+
+    def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
+        """Add the stored neighbours of the previous router process as lost neighbours."""
+        for name, addresses in islice(peers.items(), MAX_LOST):
+            if name == self._me or not addresses:
+                continue
+            self._addresses[name] = addresses[:MAX_ADDRESSES]
+            self.lost[name] = Candidate(
+                name=name,
+                peer=name,
+                due=now + RESTORED_DIAL_DELAY_S + self.dial_delay(name),
+                since=now,
+                addresses=self._addresses[name],
+                was_connected=True,
+                last_host=key_host(addresses[0]),
+            )
+
+    def peers_to_store(self, connected_hosts: Mapping[PeerName, str]) -> dict[PeerName, tuple[str, ...]]:
+        """Return the current and the most recently lost neighbours, each with the address used last first."""
+        peers: dict[PeerName, tuple[str, ...]] = {}
+        for name, neighbour in (*self.candidates.items(), *reversed(self.lost.items())):
+            host = connected_hosts.get(name, neighbour.last_host)
+            keys = [key for key in self._addresses.get(name, ()) if key not in neighbour.wrong_addresses]
+            if keys and name not in self._forgotten and len(peers) < MAX_LOST:
+                peers[name] = tuple(sorted(keys, key=lambda key: key_host(key) != host))
+        return peers
+
+    def remove(self, peers: Collection[PeerName]) -> None:
+        """Drop peers that have left for good, so that they do not become lost neighbours."""
+        for name in peers:
+            self._known.pop(name, None)
+            self.candidates.pop(name, None)
+            self.lost.pop(name, None)
+        self._sides = None
 
     def find(self, name: PeerName) -> Candidate | None:
         """Return the dial state of a neighbour, or of a former neighbour that has left the mesh; otherwise None."""
@@ -84,9 +134,15 @@ class Discovery:
         keys = (gossiped_key(address) for address in self._known.get(name, ())[:MAX_ADDRESSES])
         return [key for key in keys if key is not None]
 
-    def block(self, key: str, up: Collection[PeerName]) -> None:
-        """Exclude an address from discovery after `weave forget`, until the peer at that address leaves the mesh."""
-        self.lost = {name: each for name, each in self.lost.items() if key not in each.addresses}
+    def block(self, key: str, up: Collection[PeerName], peer: PeerName | None) -> None:
+        """Exclude an address from discovery after `weave forget`, until the peer at that address leaves the mesh.
+
+        `peer` is the peer that last answered at the address, which may be a host name.
+        """
+        for name, addresses in self._addresses.items():
+            if name == peer or key in addresses:
+                self.lost.pop(name, None)
+                self._forgotten[name] = key
         if any(key in self.addresses_of(name) for name in self._known if name not in up):
             self._blocked.pop(key, None)
             self._blocked[key] = None
@@ -96,13 +152,14 @@ class Discovery:
     def unblock(self, key: str) -> None:
         """Undo `weave forget` for an address, so that discovery may dial the address again."""
         self._blocked.pop(key, None)
+        self._forgotten = {name: address for name, address in self._forgotten.items() if address != key}
 
     def choose(self, now: float, up: Collection[PeerName], user_keys: Collection[str]) -> None:
         """Select the neighbours to dial from the known peers.
 
         Skip the addresses in `user_keys`: the planner dials them as configured targets.
         """
-        self.lost = {name: each for name, each in self.lost.items() if now < each.since + LOST_FOR_S}
+        self.lost = {name: lost for name, lost in self.lost.items() if now < lost.since + LOST_FOR_S}
         own = self._own_neighbours()
         replacing = self._replacements(now, up)
         candidates: dict[PeerName, Candidate] = {}
@@ -112,11 +169,16 @@ class Discovery:
                 due = now if name in replacing else now + self.dial_delay(name)
                 candidate = Candidate(name=name, peer=name, due=due, since=now)
             candidate.rank = rank
-            candidate.was_connected |= name in up
-            usable = (key for key in self.addresses_of(name) if key not in user_keys and key not in self._blocked)
-            candidate.set_addresses(tuple(dict.fromkeys(usable)))
+            candidate.was_connected |= name in up or name in self._returned
+            self._addresses[name] = tuple(dict.fromkeys(self.addresses_of(name)))
             candidates[name] = candidate
         self.candidates = candidates
+        self._returned.clear()
+        neighbours = {**self.lost, **candidates}
+        self._addresses = {name: self._addresses[name] for name in neighbours}
+        for name, neighbour in neighbours.items():
+            keys = self._addresses[name]
+            neighbour.set_addresses(tuple(key for key in keys if key not in user_keys and key not in self._blocked))
 
     def _own_neighbours(self) -> list[PeerName]:
         """Return the peers that this peer should connect to, in priority order.

@@ -60,6 +60,10 @@ class LinkTable:
         """Return the connected peers."""
         return frozenset(link.peer for link in self._links.values())
 
+    def hosts(self) -> dict[PeerName, str]:
+        """Return the remote IP of each connected peer."""
+        return {link.peer: key_host(link.address) for link in self._links.values() if link.address is not None}
+
     def reached(self) -> Reached:
         """Return the connected peers and the addresses at which they are reachable."""
         return Reached(self.peers(), frozenset(key for link in self._links.values() for key in self.keys_of(link)))

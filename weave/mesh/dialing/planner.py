@@ -32,7 +32,7 @@ from weave.mesh.dialing.link_table import LinkTable, LiveConnection, Reached
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, full_mesh_bound
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
     from random import Random
 
     from weave.names import PeerName
@@ -141,14 +141,15 @@ class Planner:
         """Stop dialling these addresses, whether they were configured or discovered.
 
         Live connections stay. A discovered address stays blocked until its peer leaves the mesh or `add_targets` names
-        the address.
+        the address. That peer is not stored either, so it is not dialled after a restart.
         """
         up = self._links.peers()
         for text in addresses:
             key = self._key(text)
             if key is not None:
+                target = self._targets.get(key)
                 self._drop(key)
-                self._discovery.block(key, up)
+                self._discovery.block(key, up, None if target is None else target.peer)
         self._replan(now)
 
     def _drop(self, key: str) -> None:
@@ -163,6 +164,21 @@ class Planner:
         """Replace the known peers and the addresses at which each may be dialled."""
         if self._discovery.learn(peers):
             self._replan(now)
+
+    def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
+        """Dial the peers that the previous router process has stored, unless discovery is off."""
+        if self._config.discovery:
+            self._discovery.restore(peers, now)
+            self._replan(now)
+
+    def peers_to_store(self) -> dict[PeerName, tuple[str, ...]]:
+        """Return the discovered peers to dial after a restart, with their addresses."""
+        return self._discovery.peers_to_store(self._links.hosts())
+
+    def peers_left(self, peers: Collection[PeerName], now: float) -> None:
+        """Stop dialling discovered peers that have left the network or were revoked."""
+        self._discovery.remove(peers)
+        self._replan(now)
 
     def inbound_dial(self, host: str, now: float) -> None:
         """Record that a host is dialling this peer, and postpone the opposite dial to avoid a duplicate connection."""

@@ -142,7 +142,7 @@ class AntiEntropy:
     def _on_want(self, connection: Connection, message: Want) -> None:
         """Queue the entries that the other peer requests."""
         for owner, above in message.rows:
-            if self._channel.covers(owner):
+            if self._channel.serves(owner):
                 connection.outbox.add(self._channel.name, self._channel.after(owner, above))
         connection.outbox.finish_answer(self._channel.name)
         exchange = self._initiated.get(connection.conn)
@@ -198,7 +198,7 @@ class AntiEntropy:
             local_need, remote_need = self._compare_owner(row)
             if local_need is not None:
                 wants.append((row.owner, local_need))
-            if remote_need is not None and self._channel.covers(row.owner):
+            if remote_need is not None and self._channel.serves(row.owner):
                 missing_remotely.append((row.owner, remote_need))
         listed = {row.owner for row in message.rows}
         missing_remotely += [(owner, 0) for owner in self._unlisted(message.buckets, listed)]

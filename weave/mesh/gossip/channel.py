@@ -1,9 +1,9 @@
 """One replica of a gossip channel: the entries of all peers, with hashes for comparing two replicas.
 
 `put` merges a verified entry, updates the hashes, and returns only what was new. Merging is commutative, associative
-and idempotent. In a durable (persisted) channel, the hashes cover all entries; in other channels, only the entries of
-reachable peers. So if two replicas have the same reachable peers, their root hashes are
-equal exactly when their entries are equal.
+and idempotent. In a durable (persisted) channel, the hashes cover the entries of all peers but the departed ones; in
+other channels, only the entries of reachable peers. So if two replicas cover the same peers, their root hashes are
+equal exactly when the entries of those peers are equal.
 """
 
 from collections.abc import Iterable, Iterator
@@ -85,25 +85,30 @@ class Channel:
         self.buckets = [0] * limits.DIGEST_BUCKETS
         self.owners: dict[PeerName, OwnerEntries] = {}
         self.entry_count = 0
-        self._covered: frozenset[PeerName] = frozenset()
+        self._reachable: frozenset[PeerName] = frozenset()
+        self._departed: frozenset[PeerName] = frozenset()
 
     def covers(self, owner: PeerName) -> bool:
         """Return whether a peer's entries are gossiped and included in the root hash."""
-        return self.durable or owner in self._covered
+        return owner not in self._departed if self.durable else owner in self._reachable
 
-    def cover(self, owners: frozenset[PeerName]) -> None:
-        """Limit gossip and anti-entropy to the entries that `owners`, the reachable peers, wrote.
-
-        A durable channel always includes the entries of all peers.
-        """
-        changed = self._covered ^ owners
-        self._covered = owners
-        if self.durable:
-            return
+    def cover(self, reachable: frozenset[PeerName], departed: frozenset[PeerName] = frozenset()) -> None:
+        """Limit anti-entropy to the `reachable` peers or, in a durable channel, to all but the `departed` peers."""
+        changed = self._departed ^ departed if self.durable else self._reachable ^ reachable
+        self._reachable = reachable
+        self._departed = departed
         for owner in changed:
             held = self.owners.get(owner)
             if held is not None:
                 self._toggle(owner, held.hash)
+
+    def is_reachable(self, owner: PeerName) -> bool:
+        """Return whether a peer was reachable at the last call of `cover`."""
+        return owner in self._reachable
+
+    def serves(self, owner: PeerName) -> bool:
+        """Return whether a neighbour that names this peer gets its entries. A departed peer's tombstones are served."""
+        return self.durable or owner in self._reachable
 
     def held(self, owner: PeerName) -> OwnerEntries | None:
         """Return the gossip entries that a peer published, or None."""
@@ -150,9 +155,7 @@ class Channel:
 
     def covered_owners(self) -> Iterator[PeerName]:
         """Yield the peers whose gossip entries are included in the channel's root hash, which anti-entropy compares."""
-        if self.durable:
-            return iter(self.owners)
-        return (owner for owner in self.owners if owner in self._covered)
+        return filter(self.covers, self.owners)
 
     def summaries(self, buckets: int) -> list[Summary]:
         """Return a summary of each reachable peer's entries in the selected hash buckets, sorted by peer."""
@@ -218,7 +221,7 @@ class Channel:
         self._account(old.owner, old.digest)
 
     def _account(self, owner: PeerName, digest: int) -> None:
-        if self.durable or owner in self._covered:
+        if self.covers(owner):
             self._toggle(owner, digest)
 
     def _toggle(self, owner: PeerName, digest: int) -> None:

@@ -5,7 +5,7 @@ New entries are queued for the next hops, reported to the listeners and, in dura
 is counted and skipped; the other entries of the delta are not affected. The caller selects next hops (`NextHops`).
 """
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -96,6 +96,14 @@ class Received:
     """Whether only a clone of this peer can have written the foreign entries."""
 
 
+@dataclass(slots=True)
+class Removed:
+    """The result of removing a peer's gossip entries: changes for the listeners by channel, and state file rows."""
+
+    changes: dict[str, tuple[ChannelChange, ...]] = field(default_factory=dict)
+    rows: list[Change] = field(default_factory=list)
+
+
 class Gossip:
     """All gossip channels of this peer."""
 
@@ -110,7 +118,10 @@ class Gossip:
         self.own_versions = OwnVersions(me.incarnation)
         self._me = me.name
         self._verifier = verifier
+        self._decoders = {**config.decoders, topology.CHANNEL: topology.decode_entry}
         self._stored_identities: set[PeerName] = set()
+        self._collected: OrderedDict[int, None] = OrderedDict()
+        """The digests of garbage-collected entries that older routers still offer, the oldest first."""
         self.identities.admit(me.name, me.identity)
         for name in sorted({topology.CHANNEL, *config.channels}):
             replica = Replica(Channel(name, durable=name in config.durable))
@@ -131,10 +142,17 @@ class Gossip:
         """Raise `LocalError` if this entry cannot be published now."""
         self.channel(name)
         self.authors[name].check(key, value)
+        decode = self._decoders.get(name)
+        if decode is None or value is None:
+            return
+        try:
+            decode(key, value)
+        except RemoteError as exc:
+            raise LocalError(f"other hosts would reject this change (gossip channel {name}): {exc}") from exc
 
     def publish(self, name: str, key: bytes, value: bytes | None, next_hops: NextHops, now: float) -> list[Change]:
         """Write a gossip entry of this peer and queue it for the neighbours; return the state file rows to store."""
-        self.channel(name)
+        self.check(name, key, value)
         return self._own(name, self.authors[name].write(key, value), next_hops, now)
 
     def sweep(self, next_hops: NextHops, now: float) -> None:
@@ -216,25 +234,61 @@ class Gossip:
             for name, replica in self.replicas.items()
         ]
 
-    def forget(self, owner: PeerName) -> list[tuple[str, tuple[ChannelChange, ...]]]:
-        """Remove a peer's entries from all channels that are not persisted; return the removed entries by channel."""
-        removed = []
-        has_durable_entries = False
-        for name, replica in self.replicas.items():
-            if replica.channel.durable:
-                has_durable_entries = has_durable_entries or replica.channel.held(owner) is not None
+    def forget(self, owner: PeerName) -> Removed:
+        """Remove a peer's entries from all channels that are not persisted."""
+        return self._remove(owner, durable=False)
+
+    def collect(self, owner: PeerName, *, is_offered_again: bool) -> Removed:
+        """Remove a departed peer's entries from the durable channels.
+
+        If an older router will offer the entries again (`is_offered_again`), ignore them from now on.
+        """
+        for _, channel in self.channels():
+            held = channel.held(owner)
+            if is_offered_again and channel.durable and held is not None:
+                self._collected.update((entry.digest, None) for entry in held.entries.values())
+        while len(self._collected) > limits.MAX_COLLECTED_ENTRIES:
+            self._collected.popitem(last=False)
+        return self._remove(owner, durable=True)
+
+    def accept_collected(self) -> None:
+        """Stop ignoring garbage-collected entries, because no older router offers them any more."""
+        self._collected.clear()
+
+    def _remove(self, owner: PeerName, *, durable: bool) -> Removed:
+        """Remove a peer's entries from one kind of channel. Unpin its identity if it has no other entries."""
+        removed = Removed()
+        has_other_entries = False
+        for name, channel in self.channels():
+            held = channel.held(owner)
+            if held is None:
                 continue
-            changes = replica.channel.forget(owner)
-            if changes:
-                removed.append((name, changes))
-        if not has_durable_entries:
+            if channel.durable != durable:
+                has_other_entries = True
+                continue
+            if durable:
+                removed.rows += [rows.dropped_row(name, owner, key) for key in sorted(held.entries)]
+            if changes := channel.forget(owner):
+                removed.changes[name] = changes
+        if not has_other_entries:
             self.identities.forget(owner)
+        if owner in self._stored_identities and (durable or not has_other_entries):
+            self._stored_identities.remove(owner)
+            removed.rows.append(rows.dropped_identity_row(owner))
         return removed
 
-    def cover(self, owners: frozenset[PeerName]) -> None:
-        """Set the reachable peers. Channels that are not persisted gossip and hash only the entries of those peers."""
+    def cover(self, reachable: frozenset[PeerName], departed: frozenset[PeerName]) -> None:
+        """Set the peers whose entries are hashed and offered; see `Channel.cover`."""
         for replica in self.replicas.values():
-            replica.channel.cover(owners)
+            replica.channel.cover(reachable, departed)
+
+    def retired(self) -> set[PeerName]:
+        """Return the peers that have withdrawn their description, as `weave reset` does."""
+        return {
+            owner
+            for owner, held in self.channel(topology.CHANNEL).owners.items()
+            if topology.PEER_KEY in held.entries and held.entries[topology.PEER_KEY].value is None
+        }
 
     def forgettable(self) -> set[PeerName]:
         """Return the peers about which this peer keeps state that can expire.
@@ -261,6 +315,8 @@ class Gossip:
     ) -> None:
         channel = replica.channel
         fresh = [entry for entry in group.entries if channel.is_new(entry)]
+        if self._collected and not channel.is_reachable(group.owner):
+            fresh = [entry for entry in fresh if entry.digest not in self._collected]
         if not fresh:
             return
         rejection = self.identities.rejection(group.owner, group.identity)

@@ -14,13 +14,14 @@ from typing import TypeAlias
 from store.changes import Delete, Put
 from weave import wire
 from weave.errors import RemoteError
+from weave.mesh.dialing import stored_peers
 from weave.mesh.gossip.entries import Entry
 from weave.mesh.messages import decode_entry
 from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
 ENTRY_TABLE = "mesh_entry"
 IDENTITY_TABLE = "mesh_identity"
-TABLES = (ENTRY_TABLE, IDENTITY_TABLE)
+TABLES = (ENTRY_TABLE, IDENTITY_TABLE, stored_peers.TABLE)
 
 Tables: TypeAlias = Mapping[str, Mapping[bytes, bytes]]
 
@@ -39,6 +40,11 @@ def dropped_row(channel: str, owner: PeerName, key: bytes) -> Delete:
 def identity_row(owner: PeerName, identity: bytes) -> Put:
     """Return the database write that stores a peer's identity."""
     return Put(IDENTITY_TABLE, peer_name_to_bytes(owner), identity)
+
+
+def dropped_identity_row(owner: PeerName) -> Delete:
+    """Return the database write that deletes a peer's identity."""
+    return Delete(IDENTITY_TABLE, peer_name_to_bytes(owner))
 
 
 def read(tables: Tables) -> tuple[list[tuple[PeerName, bytes]], list[tuple[str, Entry]]]:

@@ -5,7 +5,7 @@ peers, reachable or not, and a fingerprint of all established links. Peers with 
 graph.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import NamedTuple
@@ -15,6 +15,7 @@ from weave.addresses import join_host_port
 from weave.defaults import MAX_PORT
 from weave.mesh import limits
 from weave.mesh.dialing.dial_address import gossiped_key
+from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import LocalPeer
 from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 from weave.wire import WireError
@@ -97,6 +98,16 @@ def decode_peer(value: bytes) -> PeerRecord:
         trusted_subnets=_texts(fields.get("trust", []), "trusted subnets"),
         features=wire.expect_map(fields.get("feat", {}), "features"),
     )
+
+
+def decode_entry(key: bytes, value: bytes) -> PeerRecord | None:
+    """Decode an entry if it is a peer's description. `encode_links` keeps the other entry within its limits."""
+    return decode_peer(value) if key == PEER_KEY else None
+
+
+def withdrawn_peers(changes: Iterable[ChannelChange]) -> set[PeerName]:
+    """Return the peers that withdraw their description in these changes, as `weave reset` does."""
+    return {change.owner for change in changes if change.key == PEER_KEY and change.value is None}
 
 
 def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:

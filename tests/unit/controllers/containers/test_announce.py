@@ -105,7 +105,7 @@ async def test_an_entry_that_peers_would_reject_is_refused_immediately(autojump_
     async with announcing() as (endpoint_publisher, mesh):
         mesh.refused = key_of(MAC)
         with pytest.raises(LocalError, match="no room"):
-            endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
+            endpoint_publisher.check(endpoint(MAC, "10.32.0.1/12"))
         assert endpoint_publisher.local() == []
         await trio.sleep(2 * DEBOUNCE_S)
         assert not mesh.published

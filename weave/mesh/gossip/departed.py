@@ -1,0 +1,85 @@
+"""Garbage-collects the durable gossip entries of peers that have left (docs/decisions/0036).
+
+A peer has *departed* if it is unreachable and none of its durable entries is needed. A channel's retention rule says
+which entries are needed; by default, every entry that is not a tombstone. The verdict depends only on replicated state,
+so all peers reach the same verdict, and stop hashing and offering the entries of a departed peer together. Each peer
+then deletes the entries on its own timer, and no peer sends them back.
+
+Older routers hash and offer all entries. While an older router is reachable, this peer does the same, and deletes
+entries only beyond `MAX_DEPARTED`.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+
+from weave.mesh import limits
+from weave.mesh.gossip.channel import Channel
+from weave.mesh.gossip.entries import FLOOR_KEY
+from weave.mesh.peers import RetentionRule
+from weave.names import PeerName
+
+COLLECTS_DEPARTED = "collects"
+"""The capability of a peer that garbage-collects departed peers."""
+
+
+class DepartedPeers:
+    """Finds the departed peers, and decides when to delete their entries."""
+
+    def __init__(self, channels: Collection[Channel], rules: Mapping[str, RetentionRule]) -> None:
+        """`channels` are the durable channels; `rules` has the retention rules by channel name."""
+        self._channels = channels
+        self._rules = rules
+        self._delete_at: dict[PeerName, float] = {}
+        """The departed peers in the order of their departure, each with the end of its retention time."""
+
+    def names(self) -> frozenset[PeerName]:
+        """Return the departed peers whose entries are still stored."""
+        return frozenset(self._delete_at)
+
+    def reconsider(self, names: Iterable[PeerName]) -> None:
+        """Stop treating these peers as departed until the next `review`, because their entries have changed."""
+        for name in names:
+            self._delete_at.pop(name, None)
+
+    def review(self, present: Collection[PeerName], retired: Collection[PeerName], now: float) -> None:
+        """Update the departed peers. `present` peers are reachable or connected; `retired` peers ran `weave reset`.
+
+        The entries of known departed peers are not read again, because other entries have replaced them.
+        """
+        self.reconsider(present)
+        owners = {channel: channel.owners.keys() - self._delete_at.keys() for channel in self._channels}
+        absent = set[PeerName]().union(*owners.values()).difference(present)
+        if not absent and not self._delete_at:
+            return
+        needed = set[PeerName]().union(*(self._needed(channel, owners[channel]) for channel in self._channels))
+        self.reconsider(needed)
+        for name in sorted(absent - needed):
+            self._delete_at[name] = now + (limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S)
+
+    def pop_due(self, now: float, *, has_older_router: bool) -> list[PeerName]:
+        """Remove and return the departed peers whose entries must be deleted now.
+
+        Tombstones of configuration do not expire, because a host that was off for months may still have the deleted
+        values. Only their number is limited.
+        """
+        configuration = (channel.owners for channel in self._channels if channel.name not in self._rules)
+        writers = set[PeerName]().union(*configuration)
+        due = [name for name in self._delete_at if name in writers][: -limits.MAX_DEPARTED]
+        others = sorted(self._delete_at.keys() - writers)
+        if len(others) > limits.MAX_DEPARTED:
+            due += others
+        elif not has_older_router:
+            due += [name for name in others if now >= self._delete_at[name]]
+        for name in due:
+            del self._delete_at[name]
+        return due
+
+    def _needed(self, channel: Channel, owners: Collection[PeerName]) -> set[PeerName]:
+        """Return the peers that a channel's retention rule needs, given the entries of `owners`."""
+        entries = [
+            (owner, entry.key, entry.value)
+            for owner in owners
+            for entry in channel.owners[owner].entries.values()
+            if entry.value is not None and entry.key != FLOOR_KEY
+        ]
+        rule = self._rules.get(channel.name)
+        return {owner for owner, _, _ in entries} if rule is None else rule(entries)
