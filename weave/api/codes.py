@@ -409,6 +409,14 @@ RANGE_OWNER_UNREACHABLE = FindingType(
     "the router of {peer} cannot be reached (it owns {ips} addresses)",
     remedy='start that router; if the host is gone for good, follow "Remove a host" in the guide',
 )
+RANGE_OWNER_REVOKED = FindingType(
+    "range-owner-revoked",
+    "mesh",
+    WARNING,
+    "the revoked host {peer} still owns {ips} addresses",
+    remedy="reclaim the addresses",
+    command="weave rmpeer {name}",
+)
 NICKNAME_DUPLICATE = FindingType(
     "nickname-duplicate",
     "mesh",

@@ -319,5 +319,7 @@ class Report(TypedDict):
     Egress: NotRequired[list[EgressReport]]
     Drained: NotRequired[list[str]]
     """The nicknames of the hosts that are drained by `weave drain`."""
+    Revoked: NotRequired[list[str]]
+    """The names of the peers that `weave revoke` has revoked."""
     Clusters: NotRequired[list[ClusterReport]]
     """The local cluster, then the other clusters; empty without `--cluster-name`."""

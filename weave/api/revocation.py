@@ -1,7 +1,7 @@
 """The result of `weave revoke` and the list of unused, unexpired invitations, as JSON and as text."""
 
 from collections.abc import Sequence
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from weave.api.text.formatting import aligned
 
@@ -23,6 +23,10 @@ class RevocationReport(TypedDict):
     """The hosts that are unreachable, or reachable only through a revoked host. They do not receive the password."""
     Unconfirmed: list[RevocationHost]
     """The remaining hosts that have not confirmed the revocation in time."""
+    Unreachable: NotRequired[list[RevocationHost]]
+    """The offline hosts that rejoin by themselves if they issue a revocation on their side of a partition."""
+    UnreachableClusters: NotRequired[list[str]]
+    """The names of the joined clusters without a reachable host."""
 
 
 class OpenInvitation(TypedDict):
@@ -46,7 +50,11 @@ def render_revocation(report: RevocationReport) -> str:
         ),
     ]
     rows = [("HOST", "PEER", "EFFECT"), *((host["NickName"] or "-", host["Name"], text) for host, text in effects)]
-    return "\n".join([*aligned(rows), ""])
+    clusters = (
+        f"The cluster {name} is unreachable: its hosts accept the old password until you give them the new password."
+        for name in report.get("UnreachableClusters", ())
+    )
+    return "\n".join([*aligned(rows), *clusters, ""])
 
 
 def render_invitations(invitations: Sequence[OpenInvitation]) -> str:

@@ -75,6 +75,8 @@ class Settings:
     nickname: str
     passwords: tuple[str, ...] = field(repr=False)
     """Outbound connections use the first password; inbound peers may use any. If empty, the mesh is open."""
+    previous_passwords: tuple[str, ...] = field(repr=False)
+    """The accepted passwords from files named `*.previous`. They expire once all known hosts have switched."""
     trusted_subnets: tuple[IPNetwork, ...]
     direct_subnets: tuple[IPNetwork, ...]
     """Hosts in these subnets exchange container traffic without VXLAN."""
@@ -179,6 +181,9 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         peers=tuple(dict.fromkeys(given.peers)),
         nickname=_nickname(given.nickname or socket.gethostname()),
         passwords=_passwords(given, environ),
+        previous_passwords=tuple(
+            _password_from(path) for path in given.accept_password_file if path.endswith(".previous")
+        ),
         trusted_subnets=_at_most(_networks(given.trusted_subnets), "--trusted-subnets"),
         direct_subnets=_direct_subnets(given.direct_subnets, ranges),
         host=_unicast(given.host, "--host") if given.host else None,

@@ -39,6 +39,7 @@ class JoinedClusters:
     ) -> None:
         self.controller: Clusters | None = None
         self.exports: Exports | None = None
+        self._has_run_before = state.incarnation > 1
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         """Counts the changes of the endpoints of other clusters."""
         self.base_components: list[Component] = []
@@ -64,6 +65,20 @@ class JoinedClusters:
     def reports(self) -> list[ClusterReport]:
         """Return the status report's rows for clusters; empty without `--cluster-name`."""
         return [] if self.controller is None else self.controller.reports()
+
+    def nicknames(self) -> dict[PeerName, str]:
+        """Return the nicknames of the hosts of joined clusters, including those of unreachable clusters."""
+        hosts = {} if self.controller is None else self.controller.known_hosts
+        return {peer: host.nickname for peer, host in hosts.items()}
+
+    def identity_of(self, peer: PeerName) -> bytes | None:
+        """Return the public keys of a host of a joined cluster; None for any other peer."""
+        host = None if self.controller is None else self.controller.known_hosts.get(peer)
+        return None if host is None else host.identity
+
+    def is_joining(self) -> bool:
+        """Return whether this host belongs to an existing cluster that has not connected to another cluster yet."""
+        return self._has_run_before and self.controller is not None and len(self.controller.reports()) == 1
 
 
 def joined_addresses(router: Controllers) -> list[IPAddress]:

@@ -197,7 +197,7 @@ class RouterFeatures(Controllers):
     def _revocations(self) -> "Revocations | None":
         if self.revocation_gate is None:
             return None
-        from weave.features.revocation.controller import Revocations, Tunnels  # imported late: needs a password
+        from weave.features.revocation.controller import KnownHosts, Revocations, Tunnels  # needs a password
 
         return Revocations(
             self.me,
@@ -205,8 +205,12 @@ class RouterFeatures(Controllers):
             [self.mesh, *filter(None, [self.inter_cluster])],
             self.disk,
             Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown),
-            former_hosts=self.hosts.nicknames,
+            hosts=KnownHosts(self._known_hosts, self.clusters.identity_of, self.clusters.is_joining),
+            previous_passwords=self.settings.previous_passwords,
         )
+
+    def _known_hosts(self) -> dict[PeerName, str]:
+        return {**self.hosts.nicknames(), **self.clusters.nicknames()}
 
     def _ring_owners(self) -> set[PeerName]:
         return {owner.peer for view in ([] if self.ipam is None else self.ipam.views()) for owner in view.owners}

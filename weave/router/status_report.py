@@ -60,5 +60,6 @@ def status_report(router: "RouterFeatures", name_rows: NameRows) -> Report:
         "Outside": router.vips.controller.reports(),
         "Egress": router.egress.reports(),
         "Drained": router.vips.controller.drained_hosts(),
+        "Revoked": [] if router.revocations is None else router.revocations.revoked,
         "Clusters": router.clusters.reports(),
     }

@@ -47,7 +47,8 @@ def revoke(
     if not dry_run:
         if not yes:
             _confirm(render_revocation(report))
-        report = _request({**scope, "peer": _names(report["Revoked"]), "keep": _names(report["Remaining"])})
+        kept = [*report["Remaining"], *report.get("Unreachable", ())]
+        report = _request({**scope, "peer": _names(report["Revoked"]), "keep": _names(kept)})
     if as_json:
         print_json(report)
     else:

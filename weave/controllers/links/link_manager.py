@@ -21,6 +21,7 @@ from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, mac_of
+from weave.controllers.links.address_proof import proved_addresses
 from weave.controllers.links.adopted_entries import AdoptedEntries
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import Multicast
@@ -156,6 +157,8 @@ class LinkManager:
         self._underlay: tuple[IPAddress, ...] = ()
         self._observed_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
+        self._proved: dict[PeerName, IPAddress] = {}
+        """The address in `--trusted-subnets` at which each peer has proved to be."""
         self._connected: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
 
@@ -403,6 +406,8 @@ class LinkManager:
         self._underlay = self._own_addresses()
         self._connected = self._connected_peers()
         self._advertise()
+        if self._settings.trusted_subnets:
+            self._proved = proved_addresses(self._mesh.topology(), self._settings.trusted_subnets, self._proved)
         peers = self._peers()
         links = self._with_tunnels(
             peers,
@@ -561,6 +566,7 @@ class LinkManager:
                     answers_probes=peer.features.get(PROVES) is True,
                     trusts_local_host=trusts if isinstance(trusts, bool) else None,
                     trusted_subnets=_valid(peer.trusted_subnets, ip_network),
+                    proved=self._proved.get(peer.name),
                     observed_address=_observed_address(reported.get(OBSERVED_ADDRESS)),
                 )
             )

@@ -42,6 +42,11 @@ class LinkedPeers:
             [*own, *(peer for peer in inter.core.peers() if peer.name in self.joined)], key=lambda peer: peer.name
         )
 
+    def topology(self) -> list[PeerView]:
+        """Return the peers of both meshes. A peer that is in both meshes is listed twice, with different links."""
+        inter = self._inter_cluster()
+        return [*self._mesh.core.peers(), *(() if inter is None else inter.core.peers())]
+
     def reachable(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""
         own = self._mesh.core.reachable()

@@ -39,6 +39,8 @@ class PeerUnderlay:
     """The peer answers probes of plain VXLAN."""
     observed_address: IPAddress | None = None
     """This host's address as the peer observes it; None without a direct connection."""
+    proved: IPAddress | None = None
+    """The advertised, trusted address at which the peer has proved to be (`address_proof`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +79,7 @@ def decide_link(
 
     The choice depends on the passwords, trusted subnets and capabilities of both hosts.
     """
-    address = peer.connected_from or _same_family(peer.advertised, own_addresses)
+    address = peer.connected_from or peer.proved or _same_family(peer.advertised, own_addresses)
     plain = "no password is set"
     if encrypts or peer.encrypts:
         plain = "both ends trust this underlay"
@@ -160,6 +162,8 @@ def _untrusted_reason(
         they_trust = any(within(own, peer.trusted_subnets) for own in own_addresses)
     if not they_trust:
         return "a password is set and this host's address is not in --trusted-subnets of that peer"
+    if address not in (peer.connected_from, peer.proved):
+        return f"a password is set and that peer has not proved that it is at {address}"
     return None
 
 

@@ -6,7 +6,7 @@ peers, DNS and the routes. It also updates the registry of clusters for `weave c
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import trio
@@ -28,10 +28,12 @@ from weave.controllers.disk import Persister
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
+from weave.features.clusters import known_hosts
 from weave.features.clusters.exchange import Exporter, Importer, ImportTargets
 from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
 from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
 from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.known_hosts import KnownHost
 from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
 from weave.features.clusters.state import ClusterState
 from weave.hooks import Hook
@@ -52,6 +54,7 @@ from weave.mesh.service import INTER_CLUSTER, AuthenticatedPeer, MeshService
 from weave.names import PeerName
 from weave.net import ForeignRoute
 from weave.system.reconciler import Reconciler
+from weave.wire import WireError
 
 log = logging.getLogger("weave.clusters")
 
@@ -101,6 +104,8 @@ class Clusters:
         self.state = ClusterState(local, network_ranges)
         self.exporter = Exporter(host.local_peer, host.mesh, host.inter_cluster, host.network_of, host.pod_labels)
         self.on_members_changed = Hook[[]]()
+        self.known_hosts: dict[PeerName, KnownHost] = {}
+        """The hosts of the joined clusters, including those that the mesh has forgotten."""
         self._host = host
         self._inter_cluster = host.inter_cluster
         self._cluster_peers = tuple(cluster_peers)
@@ -159,7 +164,12 @@ class Clusters:
     @property
     def base_component(self) -> Component:
         """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
-        return Component(name="inter-cluster mesh", tasks=(self._inter_cluster.run,), admit_peer=self._admit_peer)
+        return Component(
+            name="inter-cluster mesh",
+            recover=self._recover,
+            tasks=(self._inter_cluster.run,),
+            admit_peer=self._admit_peer,
+        )
 
     @property
     def component(self) -> Component:
@@ -181,6 +191,13 @@ class Clusters:
                 self._host.routes.reconciler.run,
             ),
         )
+
+    async def _recover(self) -> None:
+        for key, row in (await self._host.store.read(known_hosts.TABLE)).items():
+            try:
+                self.known_hosts[PeerName(key.decode())] = KnownHost.decode(row)
+            except (WireError, UnicodeDecodeError) as exc:
+                log.warning("ignoring an invalid host of another cluster in the state file", extra=fields(reason=exc))
 
     # --- requests ------------------------------------------------------------------------------------------------
 
@@ -208,7 +225,8 @@ class Clusters:
 
     def hosts(self, name: str) -> list[PeerName]:
         """Return the known peers of a cluster, reachable or not, sorted."""
-        return sorted(peer for peer, cluster in self.state.peers.items() if cluster.name == name)
+        clusters = {**{peer: host.cluster for peer, host in self.known_hosts.items()}, **self.state.peers}
+        return sorted(peer for peer, cluster in clusters.items() if cluster.name == name)
 
     def departed_hosts(self) -> set[PeerName]:
         """Return the known peers of the other clusters that have left."""
@@ -306,10 +324,25 @@ class Clusters:
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._host.linked.set_joined(frozenset(peers))
         self._importer.set_peers(peers)
+        self._update_known_hosts(peers)
         self.on_members_changed()
         self._reconciler.trigger()
         self._cleanup.trigger()
         self._rendezvous.trigger()
+
+    def _update_known_hosts(self, peers: Mapping[PeerName, Cluster]) -> None:
+        core = self._inter_cluster.core
+        nicknames = core.nicknames()
+        current = {
+            peer: KnownHost(cluster, nicknames[peer], identity)
+            for peer, cluster in peers.items()
+            if (identity := core.identity_of(peer)) is not None
+        }
+        unreachable = set(self.state.joined) - {cluster for peer, cluster in peers.items() if core.is_reachable(peer)}
+        hosts = known_hosts.merge_hosts(self.known_hosts, current, unreachable)
+        if hosts != self.known_hosts:
+            self._host.persister.enqueue(known_hosts.changed_rows(self.known_hosts, hosts))
+            self.known_hosts = hosts
 
     async def _select_rendezvous(self) -> None:
         """Select the rendezvous relays, and the peers to which the sleeve link may become idle."""

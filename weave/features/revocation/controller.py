@@ -12,15 +12,16 @@ from dataclasses import dataclass
 import trio
 
 from store import Store
-from store.changes import Delete, Put
+from store.changes import Change, Delete, Put
 from weave.api.errors import Conflict, NotFound
 from weave.api.revocation import RevocationHost, RevocationReport
 from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
+from weave.features.revocation.previous_password import PreviousPasswords
 from weave.features.revocation.record import ID_BYTES, RevocationRecord, Secret
-from weave.features.revocation.state import remaining_peers
-from weave.mesh.handshake.password import stretch
+from weave.features.revocation.state import Keyring, remaining_peers
+from weave.mesh.handshake.password import PSK_BYTES, stretch
 from weave.mesh.handshake.reasons import Reason, printable
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
@@ -33,6 +34,8 @@ TABLE = "router.revocation"
 RECORD_KEY = b"record"
 PENDING_KEY = b"pending"
 """This row exists until the kernel has no more tunnels and forwarding entries of evicted peers."""
+EXPIRED_KEY = b"expired"
+"""This row has the keys of the configured passwords that are no longer accepted."""
 PASSWORD_BYTES = 24
 CONFIRM_S = 15.0
 """How long `revoke` waits for confirmations. It allows for a lost gossip entry and its repair by anti-entropy."""
@@ -52,6 +55,17 @@ class Tunnels:
     """Removes the tunnels and forwarding entries of all peers that the mesh does not know."""
 
 
+@dataclass(frozen=True, slots=True)
+class KnownHosts:
+    """The hosts of the local and the joined clusters, including hosts that the mesh has forgotten."""
+
+    nicknames: Callable[[], Mapping[PeerName, str]] = dict
+    identity_of: Callable[[PeerName], bytes | None] = lambda _peer: None
+    """Returns the stored public keys of a host of another cluster."""
+    is_joining: Callable[[], bool] = lambda: False
+    """Returns whether this host belongs to an existing cluster that has not connected to another cluster yet."""
+
+
 class Revocations:
     """Owns the passwords of a running router. A router without a password has no `Revocations`."""
 
@@ -63,24 +77,29 @@ class Revocations:
         store: Store,
         tunnels: Tunnels,
         *,
-        former_hosts: Callable[[], Mapping[PeerName, str]] = dict,
+        hosts: KnownHosts,
+        previous_passwords: Collection[str] = (),
     ) -> None:
         """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh. Both use `gate`.
 
-        `former_hosts` returns the nicknames of hosts, including hosts that the mesh has forgotten.
+        `previous_passwords` are the accepted passwords that expire once all known hosts have switched.
         """
         self._gate = gate
         self._local_peer = local_peer
         self._meshes = meshes
         self._store = store
         self._tunnels = tunnels
-        self._former_hosts = former_hosts
+        self._hosts = hosts
+        self._previous = PreviousPasswords(gate, meshes, previous_passwords, self._known_hosts)
         self._stored: RevocationRecord | None = None
+        self._stored_expired: frozenset[bytes] = frozenset()
         self._has_stale_tunnels = False
         self._reconciler = Reconciler("revocation", self._reconcile, impact="a revocation is incomplete on this host")
         self._merger = Reconciler("revocation merge", self._merge, impact="cannot merge concurrent revocations")
         gate.on_password_replaced.subscribe(self._evict)
         gate.on_adopted.subscribe(self._adopted)
+        gate.on_expired.subscribe(self._expired)
+        gate.keeps_accepted.subscribe(self._is_of_joined_network)
         gate.on_concurrent.subscribe(self._merger.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
@@ -105,9 +124,9 @@ class Revocations:
         """
         return Component(
             name="revocation",
-            tasks=(self._reconciler.run, self._merger.run),
+            tasks=(self._reconciler.run, self._merger.run, self._previous.reconciler.run),
             refused=lambda: self._gate.refused,
-            peers_changed=self._publish_hidden_peer if len(self._meshes) > 1 else None,
+            peers_changed=self._peers_changed,
         )
 
     @property
@@ -115,44 +134,55 @@ class Revocations:
         """Return the passwords in use, the primary password first."""
         return tuple(secret.password for secret in self._gate.keyring.secrets)
 
+    @property
+    def revoked(self) -> list[str]:
+        """Return the names of the revoked peers, sorted."""
+        return sorted(self._gate.keyring.revoked)
+
     async def _recover(self) -> None:
         """Load the revocation record from the state file, before the mesh accepts connections."""
         rows = await self._store.read(TABLE)
-        if RECORD_KEY not in rows:
+        if not rows:
             return
+        expired = rows.get(EXPIRED_KEY, b"")
+        self._stored_expired = frozenset(
+            expired[start : start + PSK_BYTES] for start in range(0, len(expired), PSK_BYTES)
+        )
         try:
-            self._stored = RevocationRecord.decode(rows[RECORD_KEY])
+            self._stored = RevocationRecord.decode(rows[RECORD_KEY]) if RECORD_KEY in rows else None
         except RemoteError as exc:
             raise LocalError(
                 f"the revocation record in the state file is damaged ({exc}); restore the file from a "
                 "backup, or run `weave reset --force` and join the network again"
             ) from exc
-        self._gate.restore(self._stored)
+        self._gate.restore(self._stored, self._stored_expired)
         keyring = self._gate.keyring
         self._has_stale_tunnels = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
-        if keyring.secrets != keyring.configured:
+        if keyring.secrets[0] != keyring.configured[0]:
             log.info("the configured password was replaced by a revocation; `weave password` prints the new password")
 
     # --- requests ------------------------------------------------------------------------------------------------
 
-    def resolve(self, name: str) -> PeerName:
+    def resolve(self, selector: str) -> PeerName:
         """Resolve a nickname or a peer name to a peer name. A peer name is accepted even if the peer is unknown."""
-        if name.count(":") > 1:
-            return parse_peer_name(name)
-        matches = sorted(
-            peer for peer, nickname in self._nicknames().items() if nickname.removesuffix(".") == name.removesuffix(".")
+        if selector.count(":") > 1:
+            return parse_peer_name(selector)
+        peers = sorted(
+            peer
+            for peer, nickname in self._nicknames().items()
+            if nickname.removesuffix(".") == selector.removesuffix(".")
         )
-        matches = [peer for peer in matches if peer not in self._gate.keyring.revoked] or matches  # a reinstalled host
-        if not matches:
-            raise NotFound(f"there is no host {name}; `weave status peers` and `weave status ipam` list the hosts")
-        if len(matches) > 1:
-            raise Conflict(f"{len(matches)} peers are called {name}: {', '.join(matches)}; specify their peer names")
-        return matches[0]
+        peers = [peer for peer in peers if peer not in self._gate.keyring.revoked] or peers  # a reinstalled host
+        if not peers:
+            raise NotFound(f"there is no host {selector}; `weave status peers` and `weave status ipam` list the hosts")
+        if len(peers) > 1:
+            raise Conflict(f"{len(peers)} peers are called {selector}: {', '.join(peers)}; specify their peer names")
+        return peers[0]
 
     def plan(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
         """Return what `revoke` would do; raise `Conflict` if the revocation is impossible."""
-        return self._report(peers, self._remaining(peers, keep))
+        return self._report(peers, self._remaining(peers, keep), self._unreachable(peers, keep))
 
     async def revoke(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
         """Revoke `peers`, and wait at most `CONFIRM_S` for the remaining peers to confirm the new password.
@@ -161,14 +191,13 @@ class Revocations:
         """
         secret = await _new_secret()
         remaining = self._remaining(peers, keep)
-        report = self._report(peers, remaining)  # before the eviction removes the nicknames
-        identities = [
-            identity
-            for mesh in self._meshes
-            for peer in remaining
-            if (identity := mesh.core.identity_of(peer)) is not None
-        ]
-        self._gate.adopt(self._gate.keyring.revoke(peers, identities, secret, secrets.token_bytes(ID_BYTES)))
+        unreachable = self._unreachable(peers, keep)
+        report = self._report(peers, remaining, unreachable)  # before the eviction removes the nicknames
+        self._gate.adopt(
+            self._gate.keyring.revoke(
+                peers, self._identities(remaining), secret, secrets.token_bytes(ID_BYTES), self._identities(unreachable)
+            )
+        )
         with trio.move_on_after(CONFIRM_S):
             while remaining - self._confirmed():  # noqa: ASYNC110 - the meshes have no common event
                 await trio.sleep(POLL_S)
@@ -206,7 +235,33 @@ class Revocations:
                 )
         return remaining
 
-    def _publish_hidden_peer(self, _reachable: frozenset[PeerName]) -> None:
+    def _unreachable(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> set[PeerName]:
+        """Return the known hosts that may be on the other side of a partition, and so may revoke `peers` too."""
+        reachable = {view.name for view in self._views() if view.reachable}
+        unreachable = self._known_hosts() - {*reachable, *peers, *self._gate.keyring.revoked}
+        return unreachable if keep is None else unreachable.intersection(keep)
+
+    def _known_hosts(self) -> set[PeerName]:
+        return {*self._hosts.nicknames(), *self._meshes[0].core.nicknames()}
+
+    def _identities(self, peers: Collection[PeerName]) -> list[bytes]:
+        sources = (*(mesh.core.identity_of for mesh in self._meshes), self._hosts.identity_of)
+        return [identity for identity_of in sources for peer in peers if (identity := identity_of(peer)) is not None]
+
+    def _is_of_joined_network(self, record: RevocationRecord) -> bool:
+        """Return whether a record is from the past of a network that this host's cluster is joining now."""
+        return (
+            self._hosts.is_joining()
+            and record.revoked.isdisjoint(self._known_hosts())
+            and not self._identities(record.revoked)
+        )
+
+    def _peers_changed(self, _reachable: frozenset[PeerName]) -> None:
+        self._previous.reconciler.trigger()
+        if len(self._meshes) > 1:
+            self._publish_hidden_peer()
+
+    def _publish_hidden_peer(self) -> None:
         """If a reachable host in this cluster does not run the inter-cluster mesh, publish the name of one such host.
 
         Other clusters cannot see that host, so a revocation in another cluster would lock the host out by mistake.
@@ -233,9 +288,11 @@ class Revocations:
         return [view for mesh in self._meshes for view in mesh.core.peers()]
 
     def _nicknames(self) -> dict[PeerName, str]:
-        return {**self._former_hosts(), **{view.name: view.nickname for view in self._views()}}
+        return {**self._hosts.nicknames(), **{view.name: view.nickname for view in self._views()}}
 
-    def _report(self, revoked: Collection[PeerName], remaining: Collection[PeerName]) -> RevocationReport:
+    def _report(
+        self, revoked: Collection[PeerName], remaining: Collection[PeerName], unreachable: Collection[PeerName]
+    ) -> RevocationReport:
         nicknames = self._nicknames()
 
         def hosts(peers: Collection[PeerName]) -> list[RevocationHost]:
@@ -245,7 +302,14 @@ class Revocations:
             ]
 
         offline = nicknames.keys() - {*revoked, *remaining, *self._gate.keyring.revoked}
-        return {"Revoked": hosts(revoked), "Remaining": hosts(remaining), "Offline": hosts(offline), "Unconfirmed": []}
+        return {
+            "Revoked": hosts(revoked),
+            "Remaining": hosts(remaining),
+            "Offline": hosts(offline),
+            "Unconfirmed": [],
+            "Unreachable": hosts(unreachable),
+            "UnreachableClusters": [],
+        }
 
     # --- reconciliation ------------------------------------------------------------------------------------------
 
@@ -264,6 +328,10 @@ class Revocations:
         self._has_stale_tunnels = True
         self._reconciler.trigger()
 
+    def _expired(self) -> None:
+        self._tunnels.set_psks(self._gate.keyring.psks)
+        self._reconciler.trigger()
+
     async def _merge(self) -> None:
         while self._gate.has_concurrent():
             self._gate.merge_concurrent(await _new_secret())
@@ -275,14 +343,11 @@ class Revocations:
         """
         keyring = self._gate.keyring
         if keyring.record is None:
+            await self._store_keyring(keyring)
             return
         failure = None
         try:
-            if keyring.record != self._stored:
-                await self._store.commit(
-                    [Put(TABLE, RECORD_KEY, keyring.record.encode()), Put(TABLE, PENDING_KEY, b"")]
-                )
-                self._stored = keyring.record
+            await self._store_keyring(keyring)
         except CannotStore as exc:
             failure = exc
         if self._has_stale_tunnels or failure is not None:
@@ -294,6 +359,18 @@ class Revocations:
             self._has_stale_tunnels = False
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_ID, keyring.password_id)
+
+    async def _store_keyring(self, keyring: Keyring) -> None:
+        changes: list[Change] = []
+        if keyring.record is not None and keyring.record != self._stored:
+            changes += [Put(TABLE, RECORD_KEY, keyring.record.encode()), Put(TABLE, PENDING_KEY, b"")]
+        if keyring.expired != self._stored_expired:
+            expired = b"".join(sorted(keyring.expired))
+            changes.append(Put(TABLE, EXPIRED_KEY, expired) if expired else Delete(TABLE, EXPIRED_KEY))
+        if changes:
+            await self._store.commit(changes)
+            self._stored = keyring.record
+            self._stored_expired = keyring.expired
 
 
 async def _new_secret() -> Secret:

@@ -3,6 +3,7 @@
 A record lists the members: the peers that get the new password. In one synchronous step, a router switches keys, sends
 the record to neighbouring members, and evicts all non-members. Connections between members stay up. A member that
 missed the record, for example in a crash, connects with the retired key and receives the record as the first message.
+The two sides of a partition that have each issued a revocation connect with the retired key too, and merge the records.
 
 Invariant: after a password change, gossip and unicast messages are accepted only from neighbours that have the new
 password. A neighbour that has sent the record no longer relays messages of non-members.
@@ -10,13 +11,13 @@ password. A neighbour that has sent the record no longer relays messages of non-
 
 import logging
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.errors import RemoteError
 from weave.features.revocation.record import RecordOrder, RevocationRecord, Secret, merge
 from weave.features.revocation.state import Keyring
-from weave.hooks import Hook
+from weave.hooks import Hook, QueryHook
 from weave.logs import fields
 from weave.mesh.gate import Gate
 from weave.mesh.handshake.exchange import Established, HandshakeRefused, Hello
@@ -43,6 +44,8 @@ class _Neighbour:
     identity: bytes
     psk: bytes = field(repr=False)
     """The latest key that the peer is known to have: from the handshake, or from a record that the peer has sent."""
+    password_id: object
+    """The password ID in the peer's hello."""
     concurrent: RevocationRecord | None = None
     """A received record that must be merged with the local record."""
 
@@ -58,19 +61,30 @@ class RevocationGate(Gate):
         self.on_password_replaced = Hook[[]]()
         """Called when the meshes must evict the peers for which `is_kept` is false."""
         self.on_adopted = Hook[[]]()
+        self.on_expired = Hook[[]]()
+        self.keeps_accepted = QueryHook[[RevocationRecord], bool]()
+        """Returns whether the accepted passwords stay valid, because no host that the record revokes can know them."""
         self.on_concurrent = Hook[[]]()
         """Called when a record has arrived that needs `merge_concurrent`."""
         self._local_peer = local_peer
         self._neighbours: dict[Link, _Neighbour] = {}
 
-    def restore(self, record: RevocationRecord) -> None:
-        """Apply the stored revocation record, before the first connection."""
-        self.keyring = replace(self.keyring, record=record)
+    def restore(self, record: RevocationRecord | None, expired: Collection[bytes] = ()) -> None:
+        """Apply the stored revocation record and the keys of the expired passwords, before the first connection."""
+        self.keyring = replace(self.keyring, record=record).expire(expired)
+
+    def expire(self, psks: Collection[bytes]) -> None:
+        """Stop accepting the configured passwords with these keys, and close the connections that use them."""
+        self.keyring = self.keyring.expire(psks)
+        for link, neighbour in self._neighbours.items():
+            if neighbour.psk in psks:
+                link.close(Reason.WRONG_PASSWORD.sentence)
+        self.on_expired()
 
     def psks(self) -> tuple[bytes, ...]:
         """Return the current and the retired pre-shared keys. `refusal` decides which peers may use a retired key."""
         record = self.keyring.record
-        return self._psks if record is None else (*self.keyring.psks, *record.retired)
+        return (*self.keyring.psks, *(() if record is None else record.retired))
 
     def hello_features(self) -> Mapping[str, Plain]:
         """Return the password ID as a field of the handshake's hello message; empty before the first revocation.
@@ -93,7 +107,9 @@ class RevocationGate(Gate):
         """
         if isinstance(joining := remote.features.get(JOINING_PEER), str) and joining in self.keyring.revoked:
             return Reason.REVOKED
-        return self.keyring.refusal(remote.identity.name, remote.identity.encode(), psk)
+        return self.keyring.refusal(
+            remote.identity.name, remote.identity.encode(), psk, remote.features.get(PASSWORD_ID)
+        )
 
     def opened(self, link: Link, established: Established, /) -> None:
         """Send the revocation record to a new neighbour.
@@ -104,7 +120,9 @@ class RevocationGate(Gate):
         if reason is not None:
             raise HandshakeRefused(reason)
         identity = established.hello.identity
-        self._neighbours[link] = _Neighbour(identity.name, identity.encode(), established.psk)
+        self._neighbours[link] = _Neighbour(
+            identity.name, identity.encode(), established.psk, established.hello.features.get(PASSWORD_ID)
+        )
         self._send_record([link])
 
     def closed(self, link: Link, /) -> None:
@@ -129,7 +147,7 @@ class RevocationGate(Gate):
     def adopt(self, record: RevocationRecord) -> None:
         """Apply a revocation record: switch to its password, send the record to neighbours, and evict non-members."""
         before = self.keyring.psks
-        self.keyring = self.keyring.adopt(record)
+        self.keyring = self.keyring.adopt(record, keeps_accepted=any(self.keeps_accepted.all(record)))
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
             log.warning(
@@ -191,7 +209,7 @@ class RevocationGate(Gate):
     def _send_record(self, links: Sequence[Link]) -> None:
         """Send the active revocation record to the neighbours on `links`.
 
-        The record contains the network's new password, so neighbours that the keyring refuses are skipped.
+        The record contains the network's new password, so neighbours that may not receive it are skipped.
         """
         record = self.keyring.active
         if record is None:
@@ -199,5 +217,7 @@ class RevocationGate(Gate):
         message = Unicast(self._local_peer, self._local_peer, 0, KIND, record.encode())
         for link in links:
             neighbour = self._neighbours[link]
-            if self.keyring.refusal(neighbour.name, neighbour.identity, neighbour.psk) is None:
+            if self.keyring.may_receive_record(
+                neighbour.name, neighbour.identity, neighbour.psk, neighbour.password_id
+            ):
                 link.send(replace(message, destination=neighbour.name))

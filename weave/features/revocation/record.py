@@ -22,6 +22,8 @@ ID_BYTES = 16
 """The size of a revocation ID, of a password ID and of an identity's fingerprint."""
 MAX_RETIRED = 64
 """The number of retired keys that a router remembers. Each adds one trial decryption to a failing handshake."""
+MAX_UNREACHABLE = 256
+"""The number of unreachable hosts that a record lists. Further hosts need the new password from the operator."""
 MAX_RECORD_BYTES = MAX_PAYLOAD_BYTES - MAX_RETIRED * PSK_BYTES
 """The size limit of a new record, which leaves room for more retired keys. It allows about 3,500 members."""
 
@@ -39,7 +41,7 @@ class Secret:
 
         Callers may publish the hash only if the password was generated, and so cannot be guessed.
         """
-        return hashlib.sha256(b"weave password id\0" + self.psk).digest()[:ID_BYTES]
+        return password_id_of(self.psk)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +56,15 @@ class RevocationRecord:
     """The peers that are refused even with the new password."""
     retired: tuple[bytes, ...] = field(repr=False)
     """The keys of replaced passwords. The first is the key that the members used before the revocation."""
+    unreachable: frozenset[bytes] = frozenset()
+    """The fingerprints of the known hosts that were unreachable, and so may have issued a concurrent revocation."""
+    partition_psk: bytes = field(default=b"", repr=False)
+    """The retired key that the members last shared with the `unreachable` hosts; empty if there are no such hosts."""
+
+    @property
+    def base_psk(self) -> bytes:
+        """Return the retired key that a concurrent record of the same network retires too."""
+        return self.partition_psk or self.retired[0]
 
     def encode(self) -> bytes:
         """Encode the revocation record for the wire and the state file."""
@@ -65,6 +76,8 @@ class RevocationRecord:
                 "m": b"".join(sorted(self.members)),
                 "o": b"".join(self.retired),
                 "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked))),
+                "u": b"".join(sorted(self.unreachable)),
+                "b": self.partition_psk,
             }
         )
 
@@ -79,7 +92,11 @@ class RevocationRecord:
             members=frozenset(_split(body.get("m"), "members", ID_BYTES)),
             revoked=frozenset(map(peer_name_from_bytes, _split(body.get("r"), "revoked peers", PEER_NAME_BYTES))),
             retired=_split(body.get("o"), "retired keys", PSK_BYTES),
+            unreachable=frozenset(_split(body.get("u", b""), "unreachable hosts", ID_BYTES)),
+            partition_psk=expect_bytes(body.get("b", b""), "a key"),
         )
+        if len(record.partition_psk) != (PSK_BYTES if record.unreachable else 0):
+            raise WireError("invalid revocation record: the key of the unreachable hosts has the wrong size")
         if not (record.ids and secret.password.isalnum() and any(secret.psk) and secret.psk not in record.retired):
             raise WireError(
                 "invalid revocation record: it has no revocation ID, its new password is not "
@@ -108,7 +125,7 @@ def compare(received: RevocationRecord, local: RevocationRecord) -> RecordOrder:
     If both records contain the same revocations, the record with the lower password ID counts as newer.
     """
     if received.ids.isdisjoint(local.ids) and (
-        local.retired[0] not in received.retired or received.secret.psk in local.retired
+        {local.retired[0], local.base_psk}.isdisjoint(received.retired) or received.secret.psk in local.retired
     ):
         return RecordOrder.NOT_NEWER  # an outdated record, or the record of another network that is being joined
     if received.ids == local.ids and received.revoked == local.revoked:
@@ -124,17 +141,20 @@ def merge(local: RevocationRecord, received: RevocationRecord, secret: Secret) -
     """Combine two concurrent revocation records; raise `LocalError` if the result is too large.
 
     Each record's password may have reached a host that the other record revokes. So the result has a third password,
-    sent only to peers that both records list.
+    sent only to peers that one record lists as members, and the other record as members or as unreachable.
     """
     older, newer = sorted((local, received), key=lambda record: len(record.ids))
     retired = retire([older.retired[0], older.secret.psk, newer.secret.psk, *newer.retired, *older.retired], secret)
+    unreachable = local.unreachable & received.unreachable
     return check_size(
         RevocationRecord(
             local.ids | received.ids,
             secret,
-            local.members & received.members,
+            (local.members & (received.members | received.unreachable)) | (received.members & local.unreachable),
             local.revoked | received.revoked,
             retired,
+            unreachable,
+            local.partition_psk if unreachable else b"",
         )
     )
 
@@ -155,6 +175,11 @@ def check_size(record: RevocationRecord) -> RevocationRecord:
             "is too large; change the password with rolling restarts instead"
         )
     return record
+
+
+def password_id_of(psk: bytes) -> bytes:
+    """Return the ID of the password that has this pre-shared key."""
+    return hashlib.sha256(b"weave password id\0" + psk).digest()[:ID_BYTES]
 
 
 def fingerprint(identity: bytes) -> bytes:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import trio
 
-from weave.api.clusters import LEFT, UNNAMED, ClusterReport
+from weave.api.clusters import LEFT, UNNAMED, UNREACHABLE, ClusterReport
 from weave.api.errors import Conflict, FeatureOff, NotFound
 from weave.api.revocation import OpenInvitation, render_invitations, render_revocation
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldShape, Operation
@@ -46,7 +46,7 @@ def _cluster_hosts(clusters: JoinedClustersApi | None, name: str) -> list[PeerNa
 
 
 def _peers(controller: "Revocations", call: ApiCall, name: str) -> set[PeerName]:
-    return {controller.resolve(word) for words in call.texts(name) for word in words.split(",")}
+    return {controller.resolve(selector) for text in call.texts(name) for selector in text.split(",")}
 
 
 async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi | None, call: ApiCall) -> ApiReply:
@@ -63,6 +63,7 @@ async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi 
     elif not peers:
         raise LocalError("specify the peers or the cluster to revoke")
     departed = set() if clusters is None else clusters.departed_hosts()  # before the revocation evicts them
+    rows = [] if clusters is None else clusters.reports()
     if call.flag("dry_run"):
         report = controller.plan(peers, keep)
     else:
@@ -70,6 +71,9 @@ async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi 
         if clusters is not None and any(row["Name"] == cluster and row["State"] != LEFT for row in clusters.reports()):
             await clusters.leave(cluster)
     report["Offline"] = [host for host in report["Offline"] if host["Name"] not in departed]
+    report["UnreachableClusters"] = [
+        row["Name"] for row in rows if row["State"] == UNREACHABLE and row["Name"] != cluster
+    ]
     return ApiReply(render_revocation(report), report)
 
 

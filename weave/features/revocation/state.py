@@ -4,20 +4,22 @@ The revocation record lists retired passwords and one new password, which replac
 restart with the old password file. A configured password that is not retired is used unchanged. If the record's
 password is not in use, the record is *inactive*: it is not sent, and it refuses no peer.
 
-Invariant: the key of a retired password admits only the peers that the revocation record lists as members. The
-handshake authenticates these peers by their identity keys.
+Invariant: the key of a retired password admits only the peers that the revocation record lists as members, and the
+peers that were unreachable and have a concurrent record. The handshake authenticates both by their identity keys.
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from weave.features.revocation.record import (
+    MAX_UNREACHABLE,
     RecordOrder,
     RevocationRecord,
     Secret,
     check_size,
     compare,
     fingerprint,
+    password_id_of,
     retire,
 )
 from weave.mesh.handshake.reasons import Reason
@@ -32,15 +34,18 @@ class Keyring:
     configured: tuple[Secret, ...]
     """The primary password first; empty in a network without a password."""
     record: RevocationRecord | None = None
+    expired: frozenset[bytes] = field(default=frozenset(), repr=False)
+    """The keys of configured passwords that are no longer accepted. The primary password never expires."""
 
     @property
     def secrets(self) -> tuple[Secret, ...]:
         """Return the passwords in use, the primary password first."""
+        valid = (*self.configured[:1], *(secret for secret in self.configured[1:] if secret.psk not in self.expired))
         if self.record is None:
-            return self.configured
+            return valid
         new = self.record.secret
         retired = self.record.retired
-        return tuple(dict.fromkeys(new if secret.psk in retired else secret for secret in self.configured))
+        return tuple(dict.fromkeys(new if secret.psk in retired else secret for secret in valid))
 
     @property
     def psks(self) -> tuple[bytes, ...]:
@@ -66,22 +71,46 @@ class Keyring:
         """Return whether the active revocation record lists a peer as a member, given the peer's public keys."""
         return (record := self.active) is not None and fingerprint(identity) in record.members
 
-    def refusal(self, peer: PeerName, identity: bytes, psk: bytes) -> Reason | None:
+    def is_concurrent(self, identity: bytes, password_id: object) -> bool:
+        """Return whether a peer was unreachable during the revocation, and announces the password of another one."""
+        record = self.active
+        return (
+            record is not None
+            and fingerprint(identity) in record.unreachable
+            and isinstance(password_id, bytes)
+            and password_id not in map(password_id_of, (record.secret.psk, *record.retired))
+        )
+
+    def refusal(self, peer: PeerName, identity: bytes, psk: bytes, password_id: object = None) -> Reason | None:
         """Return the reason to refuse a peer whose connection uses this key; None admits the peer."""
         if self.record is None:
             return None
         if peer in self.revoked:
             return Reason.REVOKED
-        return Reason.PASSWORD_REPLACED if psk in self.record.retired and not self.is_member(identity) else None
+        if psk not in self.record.retired or self.is_member(identity) or self.is_concurrent(identity, password_id):
+            return None
+        return Reason.PASSWORD_REPLACED
+
+    def may_receive_record(self, peer: PeerName, identity: bytes, psk: bytes, password_id: object) -> bool:
+        """Return whether a neighbour may receive the active record, which contains the new password.
+
+        Another accepted password is not enough, because a revoked host may know that password.
+        """
+        record = self.active
+        if record is None or peer in record.revoked:
+            return False
+        return psk == record.secret.psk or self.is_member(identity) or self.is_concurrent(identity, password_id)
 
     def select_psk(self, identity: bytes, password_id: object) -> bytes:
         """Return the pre-shared key with which to dial a peer.
 
         If the peer is a member of the revocation record but announces another `password_id`, return the key that the
-        members used before the revocation.
+        members used before the revocation. If the peer has a concurrent record, return the key that both sides had.
         """
         if self.record is not None and password_id != self.password_id and self.is_member(identity):
             return self.record.retired[0]
+        if self.record is not None and self.is_concurrent(identity, password_id):
+            return self.record.partition_psk
         return self.psks[0]
 
     def order(self, received: RevocationRecord) -> RecordOrder:
@@ -101,30 +130,49 @@ class Keyring:
         """Return whether a revocation record retires a password that this router uses."""
         return not set(self.psks).isdisjoint(record.retired)
 
-    def adopt(self, record: RevocationRecord) -> "Keyring":
+    def adopt(self, record: RevocationRecord, *, keeps_accepted: bool = False) -> "Keyring":
         """Return a keyring with this revocation record in place of the current record.
 
         If the record retires one of this router's passwords, all of this router's passwords are retired, because a
-        revoked host may know them all.
+        revoked host may know them all. If the router was started with the record's password, its other accepted
+        passwords expire for the same reason, unless `keeps_accepted` is set.
         """
         keys = [record.retired[0]]
         if self.active is not None or self._is_retired_by(record):
             keys += [*(secret.psk for secret in self.configured), *self.psks]
         keys += [*record.retired, *(() if (last := self.active) is None else last.retired)]
-        return replace(self, record=replace(record, retired=retire(keys, record.secret)))
+        adopted = replace(self, record=replace(record, retired=retire(keys, record.secret)))
+        if keeps_accepted or record.secret.psk not in self.psks:
+            return adopted
+        return adopted.expire(set(self.psks[1:]) - {record.secret.psk})
+
+    def expire(self, psks: Collection[bytes]) -> "Keyring":
+        """Return a keyring that no longer accepts the configured passwords with these keys."""
+        return replace(self, expired=self.expired.union(secret.psk for secret in self.configured if secret.psk in psks))
 
     def revoke(
-        self, peers: Collection[PeerName], remaining: Iterable[bytes], secret: Secret, id_: bytes
+        self,
+        peers: Collection[PeerName],
+        remaining: Iterable[bytes],
+        secret: Secret,
+        id_: bytes,
+        unreachable: Iterable[bytes] = (),
     ) -> RevocationRecord:
         """Return the revocation record that revokes `peers` and replaces the current passwords with `secret`.
 
-        `remaining` has the encoded public keys of each peer that may receive the new password.
+        `remaining` has the encoded public keys of each peer that may receive the new password, and `unreachable`
+        those of each peer that may be on the other side of a partition.
         """
         ids = frozenset({id_, *(() if (last := self.active) is None else last.ids)})
         retired = retire([*self.psks, *(() if last is None else last.retired)], secret)
-        return check_size(
-            RevocationRecord(ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers), retired)
+        record = RevocationRecord(
+            ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers), retired
         )
+        listed = frozenset(sorted(map(fingerprint, unreachable))[:MAX_UNREACHABLE])
+        if not listed:
+            return check_size(record)
+        shared_psk = last.partition_psk if last is not None and listed & last.unreachable else retired[0]
+        return check_size(replace(record, unreachable=listed, partition_psk=shared_psk))
 
 
 def remaining_peers(

@@ -49,8 +49,11 @@ def test_rmpeer_is_suggested_only_for_revoked_hosts(run: Run, monkeypatch: pytes
     assert ["rmpeer" in run("revoke", word, "--yes").stdout for word in ("h2", "--cluster=east")] == [True, False]
 
 
-async def test_hosts_of_a_cluster_that_has_left_are_not_listed_as_offline() -> None:
+async def test_unreachable_clusters_are_listed_but_not_the_hosts_of_a_cluster_that_has_left() -> None:
     revocations = FakeRevocations(offline=("down", "departed"))
     call = SimpleNamespace(texts={"peer": ["h2"], "keep": []}.get, text=lambda _name: None, flag=lambda _name: True)
-    reply = await _revoke(revocations, SimpleNamespace(departed_hosts=lambda: {"departed"}), call)  # type: ignore[arg-type]
+    rows = [{"Name": "east", "State": "unreachable"}, {"Name": "north", "State": "left"}]
+    clusters = SimpleNamespace(departed_hosts=lambda: {"departed"}, reports=lambda: rows)
+    reply = await _revoke(revocations, clusters, call)  # type: ignore[arg-type]
     assert (reply.text.count("offline or behind a revoked host"), "departed" in reply.text) == (1, False)
+    assert ("The cluster east is unreachable" in reply.text, "north" in reply.text) == (True, False)

@@ -46,7 +46,12 @@ def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
         (decide(peer(encrypts=False), encrypts=False, trusted=()), MODE_VXLAN, "no password"),
         (decide(peer(encrypts=True, trusts_local_host=False), encrypts=False), MODE_SLEEVE, "of that peer"),
         (decide(peer(encrypts=False), encrypts=True, trusted=()), MODE_SLEEVE, "of this host"),
-        (decide(peer(connected_from=None, trusts_local_host=None)), MODE_VXLAN, "both ends trust"),
+        (decide(peer(connected_from=None, trusts_local_host=None, proved=THERE)), MODE_VXLAN, "both ends trust"),
+        (
+            decide(peer(connected_from=None, trusts_local_host=None)),
+            MODE_SLEEVE,
+            "has not proved that it is at 192.0.2.2",
+        ),
         (
             decide(peer(connected_from=None, trusts_local_host=None, trusted_subnets=(ELSEWHERE,))),
             MODE_SLEEVE,

@@ -30,6 +30,7 @@ from weave.features.clusters.controller import ClusterDependencies, Clusters
 from weave.features.clusters.exchange import ImportTargets
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.known_hosts import KnownHost
 from weave.features.diagnosis.trace.endpoints import find_pairs
 from weave.install.joining import _fetch
 from weave.labels import UNKNOWN_LABELS
@@ -353,3 +354,16 @@ async def test_a_second_cluster_with_the_same_options_is_reported(monkeypatch: p
     w1 = Host("w1", WEST)
     async with started(w1, Host("copy", WEST, w1)):
         await until(lambda: "copy has this cluster's name and range, but is not connected" in w1.warnings())
+
+
+async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_forgotten_them() -> None:
+    w1 = Host("w1", WEST)
+    e1 = Host("e1", EAST, w1)
+    async with started(w1):
+        async with started(e1):
+            await until(lambda: w1.states().get("east") == "connected")
+        w1.inter.evict(lambda _peer, _identity: False, "forgotten")
+        assert (w1.clusters.hosts("east"), w1.clusters.known_hosts[e1.me].nickname) == ([e1.me], "e1")
+        assert KnownHost.decode(w1.clusters.known_hosts[e1.me].encode()) == w1.clusters.known_hosts[e1.me]
+        await w1.clusters.leave("east")
+        assert w1.clusters.known_hosts == {}

@@ -104,6 +104,11 @@ def forgotten(reported: Report) -> None:
     )
 
 
+def revoked_owner(reported: Report) -> None:
+    forgotten(reported)
+    reported["Revoked"] = ["x"]
+
+
 def same_names(reported: Report) -> None:
     [other] = [peer for peer in reported["Router"]["Peers"] if peer["Name"] == YOU]
     reported["Router"]["Peers"].append({**other, "Name": "x"})
@@ -168,6 +173,7 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
         f"note link: traffic to h2 uses the sleeve tunnel, because {BEHIND_NAT}; no action is needed",
     ),
     (taken_over, ""),
+    (revoked_owner, "doubt mesh: the revoked host h9 still owns 64 addresses; reclaim the addresses: `weave rmpeer x`"),
     (
         forgotten,
         "broken mesh: the router of h9 cannot be reached (it owns 64 addresses); start that router; if the "

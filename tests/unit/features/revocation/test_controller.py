@@ -15,16 +15,18 @@ from weave.api.errors import Conflict, NotFound
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.disk import Disk
 from weave.errors import LocalError
-from weave.features.revocation import controller
-from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, Revocations, Tunnels
+from weave.features.revocation import controller, previous_password
+from weave.features.revocation.controller import PENDING_KEY, RECORD_KEY, TABLE, KnownHosts, Revocations, Tunnels
 from weave.features.revocation.gate import RevocationGate
 from weave.install.joining import _fetch
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.identity import Identity
 from weave.mesh.inter_cluster import InterClusterService
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
+from weave.names import PeerName
 
 OLD = "old"
+PREVIOUS = "previous"
 
 
 def stretch(password: str) -> bytes:
@@ -34,6 +36,7 @@ def stretch(password: str) -> bytes:
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(controller, "stretch", stretch)
+    monkeypatch.setattr(previous_password, "DEBOUNCE_S", 0.01)
     monkeypatch.setattr("weave.mesh.limits.LINKS_INTERVAL_S", 0.02)
     monkeypatch.setattr("weave.mesh.limits.GRAPH_INTERVAL_S", 0.02)
     monkeypatch.setattr("weave.mesh.limits.DISCOVERY_INTERVAL_S", 1e6)  # the tests choose the topology
@@ -43,12 +46,20 @@ class Host:
     """A mesh service with revocations. A new object with the `previous` host's state is a restart."""
 
     def __init__(
-        self, nickname: str, password: str = OLD, previous: "Host | None" = None, *, has_clusters: bool = False
+        self,
+        nickname: str,
+        password: str = OLD,
+        previous: "Host | None" = None,
+        *,
+        has_clusters: bool = False,
+        accepts: tuple[str, ...] = (),
+        is_joining: bool = False,
     ) -> None:
         self.seed = secrets.token_bytes(32) if previous is None else previous.seed
         self.store = MemoryStore() if previous is None else previous.store
         self.name = Identity.from_seed(self.seed).name
-        gate = RevocationGate(self.name, [password], (stretch(password),))
+        self.offline: dict[PeerName, str] = {}
+        gate = RevocationGate(self.name, [password, *accepts], tuple(map(stretch, (password, *accepts))))
         self.mesh = make_service(nickname, seed=self.seed, gate=gate)
         self.meshes = [self.mesh]
         if has_clusters:
@@ -56,7 +67,13 @@ class Host:
         self.tunnel_psks: tuple[bytes, ...] = ()
         self.removals = 0
         self.revocations = Revocations(
-            self.name, gate, self.meshes, Disk(self.store), Tunnels(self._set_psks, self._remove_unknown)
+            self.name,
+            gate,
+            self.meshes,
+            Disk(self.store),
+            Tunnels(self._set_psks, self._remove_unknown),
+            hosts=KnownHosts(lambda: self.offline, is_joining=lambda: is_joining),
+            previous_passwords=[name for name in accepts if name == PREVIOUS],
         )
         registry = ComponentRegistry([self.revocations.base_component, self.revocations.component])
         self.mesh.admit_peer.subscribe(registry.admit_peer.first)
@@ -123,7 +140,7 @@ async def test_the_password_reaches_all_hosts_except_the_revoked_relay_and_the_h
         b.mesh.invitations.open("t" * 32, trio.current_time())
         connections = [view.conn for view in b.mesh.core.connections()]
         report = await a.revocations.revoke({a.revocations.resolve("x")})
-        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", ""]
+        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", "", "", ""]
         assert a.password == b.password == c.password != OLD == x.password == y.password
         assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
         assert (c.tunnel_psks, c.removals) == ((stretch(a.password),), 1)
@@ -283,3 +300,84 @@ async def test_a_router_that_only_another_cluster_knows_blocks_a_revocation() ->
             a.revocations.plan(())
         assert nicknames(a.revocations.plan({b.name}), "Remaining") == "a"
         nursery.cancel_scope.cancel()
+
+
+async def revoked_network() -> Host:
+    """Return a restarted host that has revoked its only peer."""
+    a, x = map(Host, "ax")
+    async with network((x, a)):
+        await a.revocations.revoke({x.name})
+    return Host("a", a.password, previous=a)
+
+
+async def test_a_host_that_was_offline_stops_accepting_its_other_passwords_when_it_adopts_the_record() -> None:
+    a = await revoked_network()
+    b = Host("b", a.password, accepts=(PREVIOUS,))
+    async with network((b, a)):
+        await until(lambda: b.removals)
+        assert b.tunnel_psks == (stretch(a.password),)
+    b = Host("b", a.password, previous=b, accepts=(PREVIOUS,))
+    async with running(b, stolen := Host("y", PREVIOUS, accepts=(OLD,))):
+        stolen.dial(b)
+        await stolen.refused(Reason.WRONG_PASSWORD)
+
+
+async def test_a_joining_cluster_stays_connected_but_its_previous_password_does_not_obtain_the_record() -> None:
+    a = await revoked_network()
+    b, c = Host("b", a.password, accepts=(PREVIOUS,), is_joining=True), Host("c", PREVIOUS)
+    async with network((b, a), (c, b)):
+        await until(lambda: b.removals)
+        assert (b.revocations.passwords, await c.store.read(TABLE)) == ((a.password, PREVIOUS), {})
+
+
+async def test_only_the_previous_password_expires_and_only_when_all_known_hosts_have_switched(monkeypatch) -> None:
+    monkeypatch.setattr(previous_password, "START_DELAY_S", 0.0)
+    a, b = Host("a", accepts=(PREVIOUS, "next")), Host("b", PREVIOUS)
+    a.offline[b.name] = "b"
+    async with running(a):
+        async with running(b):
+            b.dial(a)
+            await until(
+                lambda: (
+                    all(previous_password.PASSWORD_TAG in peer.features for peer in a.mesh.core.peers())
+                    and a.known() == "ab"
+                )
+            )
+            await a.revocations._previous.reconciler.reconcile_now()
+        assert PREVIOUS in a.revocations.passwords
+        async with running(b := Host("b")):
+            a.offline = {b.name: "b"}
+            a.mesh.evict(lambda _peer, _identity: False, "replaced")
+            b.dial(a)
+            await until(lambda: a.revocations._stored_expired)
+    async with running(a := Host("a", previous=a, accepts=(PREVIOUS, "next"))):
+        assert (a.revocations.passwords, a.tunnel_psks) == ((OLD, "next"), (stretch(OLD), stretch("next")))
+
+
+@asynccontextmanager
+async def partitioned(a: Host, b: Host, x: Host) -> AsyncIterator[None]:
+    """Run three hosts that know each other, and then lose their connections."""
+    async with network((b, a), (x, a)):
+        for host in (b, x):
+            host.mesh.connect([], replace=True)
+            host.mesh.disconnect(a.name, "partition")
+        await until(lambda: len(a.mesh.core.reachable()) == len(b.mesh.core.reachable()) == 1)
+        yield
+
+
+async def test_revocations_on_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
+    a, b, x = map(Host, "abx")
+    async with partitioned(a, b, x):
+        assert nicknames(await a.revocations.revoke({x.name}), "Unreachable") == "b"
+        await b.revocations.revoke({x.name})
+        issued = (OLD, a.password, b.password)
+        b.dial(a)
+        await until(lambda: a.password == b.password not in issued and a.known() == b.known() == "ab")
+
+
+async def test_an_unreachable_host_without_a_revocation_of_its_own_is_refused() -> None:
+    a, b, x = map(Host, "abx")
+    async with partitioned(a, b, x):
+        await a.revocations.revoke({x.name})
+        b.dial(a)
+        await b.refused(Reason.PASSWORD_REPLACED)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.features.revocation.test_record import secret
 from weave.features.revocation.gate import KIND, PASSWORD_ID, RevocationGate
-from weave.features.revocation.record import Record
+from weave.features.revocation.record import RevocationRecord
 from weave.features.revocation.state import Keyring
 from weave.mesh.handshake.exchange import Established, HandshakeRefused, Hello
 from weave.mesh.handshake.reasons import Reason
@@ -34,7 +34,7 @@ class FakeLink:
 
     @property
     def passwords(self) -> list[str]:
-        return [Record.decode(message.payload).secret.password for message in self.sent]
+        return [RevocationRecord.decode(message.payload).secret.password for message in self.sent]
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def connect(gate: RevocationGate, hello: Hello, psk: bytes = OLD.psk) -> FakeLin
     return link
 
 
-def message_with(record: Record) -> Unicast:
+def message_with(record: RevocationRecord) -> Unicast:
     return Unicast(MEMBER.identity.name, ME.identity.name, 0, KIND, record.encode())
 
 

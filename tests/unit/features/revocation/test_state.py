@@ -109,3 +109,34 @@ def test_joining_two_networks_that_both_had_a_revocation_merges_no_records(confi
         RecordOrder.NOT_NEWER
     }
     assert joining.order(other.revoke([X], [], secret("z"), b"3" * 16)) is RecordOrder.NEWER
+
+
+def test_a_password_that_expired_at_an_adoption_can_still_become_the_primary_password() -> None:
+    keyring = Keyring((NEW, MANUAL)).adopt(RECORD)
+    assert keyring.secrets == (NEW,)
+    assert Keyring((MANUAL, NEW), keyring.record, keyring.expired).secrets == (MANUAL, NEW)
+
+
+def side_of_partition(*passwords: str, other: bytes) -> Keyring:
+    keyring = Keyring((OLD,))
+    for password in passwords:
+        keyring = keyring.adopt(keyring.revoke([X], [], secret(password), password.encode() * 16, [other]))
+    return keyring
+
+
+def test_both_sides_of_a_partition_share_a_key_after_several_revocations() -> None:
+    west, east = side_of_partition("a", "b", other=b"east"), side_of_partition("c", "d", other=b"west")
+    assert west.select_psk(b"east", east.password_id) == OLD.psk
+    assert east.refusal(Y, b"west", OLD.psk, west.password_id) is None
+    assert (west.order(east.record), east.order(west.record)) == (RecordOrder.CONCURRENT, RecordOrder.CONCURRENT)
+
+
+@pytest.mark.parametrize(
+    ("peer", "identity", "password_id"),
+    [(X, b"east", MANUAL.id), (Y, b"unknown", MANUAL.id), (Y, b"east", None), (Y, b"east", secret("a").id)],
+    ids=["revoked", "not listed", "no record", "outdated record"],
+)
+def test_only_a_listed_host_with_a_concurrent_record_may_merge(peer, identity, password_id) -> None:
+    west = side_of_partition("a", "b", other=b"east")
+    assert west.refusal(peer, identity, OLD.psk, password_id) is not None
+    assert not west.may_receive_record(peer, identity, OLD.psk, password_id)

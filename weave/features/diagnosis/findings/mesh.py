@@ -102,7 +102,11 @@ def unreachable_hosts(report: Report) -> list[str]:
     """Return the unreachable hosts that were not removed."""
     return [
         *(peer["NickName"] or peer["Name"] for peer in known_peers(report) if not peer["Reachable"]),
-        *(owner["Nickname"] or owner["Peer"] for owner in _expired_owners(report)),
+        *(
+            owner["Nickname"] or owner["Peer"]
+            for owner in _expired_owners(report)
+            if owner["Peer"] not in report.get("Revoked", ())
+        ),
     ]
 
 
@@ -124,7 +128,10 @@ def _peers(report: Report) -> Iterator[FindingReport]:
             yield caused_by(unreachable, _connection_failure(failures[0], port)) if failures else unreachable
     for owner in _expired_owners(report):
         name = owner["Nickname"] or owner["Peer"]
-        yield codes.RANGE_OWNER_UNREACHABLE.finding(peer=name, ips=owner["IPs"])
+        if owner["Peer"] in report.get("Revoked", ()):
+            yield codes.RANGE_OWNER_REVOKED.finding(peer=name, ips=owner["IPs"], name=owner["Peer"])
+        else:
+            yield codes.RANGE_OWNER_UNREACHABLE.finding(peer=name, ips=owner["IPs"])
     for connection in failing:
         yield _connection_failure(connection, port)
 

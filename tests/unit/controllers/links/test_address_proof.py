@@ -1,0 +1,45 @@
+"""Which advertised addresses may receive plain VXLAN.
+
+a .2 ─── b .3 ─── c .4        the local LAN, 192.168.1.0/24
+└─ NAT ── relay ── NAT ── x .3 ─── y .5       another site with the same subnet
+"""
+
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from weave.controllers.links.address_proof import proved_addresses
+from weave.mesh.views import LinkView, PeerView
+from weave.names import PeerName
+
+LAN = "192.168.1."
+RELAY = "198.51.100.1"
+
+
+def view(name: str, address: str, **neighbours: str) -> PeerView:
+    links = tuple(LinkView(PeerName(peer), peer, f"{host}:6783", True, True) for peer, host in neighbours.items())
+    return PeerView(PeerName(name), name, 1, "", name == "a", True, 6783, 3, 3, (address,), (), {}, links)
+
+
+VIEWS = [
+    view("a", LAN + "2", b=LAN + "3", relay=RELAY),
+    view("b", LAN + "3", a=LAN + "2", c=LAN + "4"),
+    view("c", LAN + "4", b=LAN + "3"),
+    view("relay", RELAY, a="198.51.100.101", x="198.51.100.102"),
+    view("x", LAN + "3", relay=RELAY, y=LAN + "5"),
+    view("y", LAN + "5", x=LAN + "3"),
+]
+
+
+@pytest.mark.parametrize("trusted", ["192.168.1.0/24", "0.0.0.0/0"])
+def test_only_hosts_that_are_connected_without_nat_prove_their_address(trusted: str) -> None:
+    proved = proved_addresses(VIEWS, [ip_network(trusted)], {})
+    assert proved == {"b": ip_address(LAN + "3"), "c": ip_address(LAN + "4")}
+
+
+def test_a_proof_lasts_until_the_peer_is_forgotten_or_advertises_another_address() -> None:
+    trusted = [ip_network("192.168.1.0/24")]
+    before = proved_addresses(VIEWS, trusted, {})
+    alone = view("a", LAN + "2")
+    assert proved_addresses([alone, *VIEWS[1:]], trusted, before) == before
+    assert proved_addresses([alone, view("b", LAN + "9")], trusted, before) == {}

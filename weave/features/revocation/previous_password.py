@@ -1,0 +1,74 @@
+"""Stop accepting the password that a cluster had before it joined, once all known hosts have switched.
+
+Each router publishes a tag of its primary password in its peer record. A known host without the local tag delays the
+expiry: the host has not switched yet, is offline, or runs an earlier release.
+"""
+
+import hashlib
+import logging
+from collections.abc import Callable, Collection, Sequence
+
+import trio
+
+from weave.features.revocation.gate import RevocationGate
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+from weave.system.reconciler import Reconciler
+
+log = logging.getLogger("weave.revocation")
+
+PASSWORD_TAG = "password_tag"  # noqa: S105 - a field name
+"""The key of the primary password's tag in the peer record."""
+TAG_BYTES = 4
+"""Enough to distinguish two passwords. Only authenticated peers receive the tag."""
+START_DELAY_S = 15.0
+"""No password expires this soon after the router's start, so that the router has received the list of hosts."""
+DEBOUNCE_S = 1.0
+RESYNC_S = 60.0
+
+
+class PreviousPasswords:
+    """Publishes which password this router uses, and expires the previous passwords."""
+
+    def __init__(
+        self,
+        gate: RevocationGate,
+        meshes: Sequence[MeshService],
+        previous: Collection[str],
+        known_hosts: Callable[[], Collection[PeerName]],
+    ) -> None:
+        """`previous` are the configured passwords that may expire. `known_hosts` includes offline hosts."""
+        self._gate = gate
+        self._meshes = meshes
+        self._previous = previous
+        self._known_hosts = known_hosts
+        self._published = b""
+        self._earliest = trio.current_time() + START_DELAY_S
+        self.reconciler = Reconciler(
+            "previous password",
+            self._reconcile,
+            debounce_s=DEBOUNCE_S,
+            resync_s=RESYNC_S,
+            impact="the previous password does not expire",
+        )
+        gate.on_adopted.subscribe(self.reconciler.trigger)
+
+    async def _reconcile(self) -> None:
+        keyring = self._gate.keyring
+        tag = hashlib.sha256(b"weave password tag\0" + keyring.psks[0]).digest()[:TAG_BYTES]
+        if tag != self._published:
+            self._published = tag
+            for mesh in self._meshes:
+                mesh.set_feature(PASSWORD_TAG, tag)
+        previous = {secret.psk for secret in keyring.secrets[1:] if secret.password in self._previous}
+        if not previous:
+            return
+        if trio.current_time() < self._earliest:
+            self.reconciler.trigger_at(self._earliest)
+            return
+        switched = {
+            view.name for mesh in self._meshes for view in mesh.core.peers() if view.features.get(PASSWORD_TAG) == tag
+        }
+        if (switched | keyring.revoked).issuperset(self._known_hosts()):
+            log.info("all known hosts have switched passwords; the previous password is no longer accepted")
+            self._gate.expire(previous)
