@@ -1,6 +1,7 @@
-"""A cluster: the hosts that share one IPAM ring, identified by `--cluster-name` and `--ipalloc-range`.
+"""A cluster: the hosts that share one IPAM ring, described by `--cluster-name` and `--ipalloc-range`.
 
-Routers send this identity in the handshake and in gossip, as the text `NAME [RANGE [RANGE]]`.
+Routers send this description in the handshake and in gossip, as the text `NAME [RANGE [RANGE]]`. The registry of
+clusters maps each description to an ID, which a cluster keeps when its description changes.
 """
 
 import re
@@ -16,6 +17,8 @@ MIN_FREE_ADDRESSES = 256
 """The smallest range that `free_range` suggests as a replacement for a larger range."""
 CLUSTER = "cluster"
 """The key of the sender's cluster in a hello, and in a peer record of the inter-cluster mesh."""
+CLUSTER_ID = "cluster_id"
+"""The key of the ID of the sender's cluster in a hello."""
 JOIN_VERSION = "cluster_version"
 """The hello key with which `weave cluster join` asks to register a cluster. The value is the version of that cluster's
 own registry entry, which the registration must supersede."""
@@ -32,6 +35,12 @@ class Cluster:
 
     def __str__(self) -> str:
         return " ".join([self.name, *map(str, self.ranges)])
+
+    def can_succeed(self, former: "Cluster") -> bool:
+        """Return whether `former` can have become this cluster without `weave reset`: no range has been replaced."""
+        ranges = set(self.ranges)
+        former_ranges = set(former.ranges)
+        return bool(ranges) == bool(former_ranges) and (ranges >= former_ranges or ranges <= former_ranges)
 
     def within_families(self, network_ranges: Iterable[IPNetwork]) -> "Cluster":
         """Return a copy of this cluster without the IP ranges whose address family is not in `network_ranges`."""

@@ -32,7 +32,7 @@ from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.lww import Versioned
 from weave.features.clusters.exchange import Importer, ImportTargets
-from weave.features.clusters.gossip import REGISTRY, cluster_in
+from weave.features.clusters.gossip import REGISTRY, Registration, cluster_in
 from weave.features.clusters.state import ClusterState
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS
@@ -113,7 +113,7 @@ class InterClusterApp:
             self.register(is_joined=True)
 
     def register(self, *, is_joined: bool) -> None:
-        entry = Versioned(self.state.registry.next_version(self.state.local), is_joined)
+        entry = Versioned(self.state.registry.next_version(self.state.local), Registration(is_joined))
         self.state.registry.set(self.node.name, self.state.local, entry)
         self.node.publish(REGISTRY_CHANNEL, REGISTRY.encode_key(self.state.local), REGISTRY.encode(entry))
         self._refresh()

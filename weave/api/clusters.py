@@ -1,7 +1,7 @@
 """The status of each joined cluster, as JSON in the router's report and as text."""
 
 from collections.abc import Mapping, Sequence
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from weave.addresses import IPAddress, ip_network
 from weave.api import codes
@@ -30,6 +30,10 @@ class ClusterReport(TypedDict):
     ReachableHosts: int
     Version: int
     """The version of the cluster's entry in the registry."""
+    ID: NotRequired[str]
+    """The cluster's identity, which stays the same when its name changes or a range is added."""
+    HostsWithoutDataPath: NotRequired[int]
+    """The number of reachable hosts to which container traffic does not pass."""
 
 
 class LocalCluster(TypedDict):
@@ -84,7 +88,7 @@ def render_clusters(clusters: Sequence[ClusterReport]) -> str:
         (
             row["Name"],
             ",".join(row["Ranges"]) or "-",
-            row["State"],
+            _state_text(row),
             "-" if row["State"] == LEFT else f"{row['ReachableHosts']}/{row['Hosts']}",
         )
         for row in clusters
@@ -92,6 +96,13 @@ def render_clusters(clusters: Sequence[ClusterReport]) -> str:
     return "".join(f"{line}\n" for line in aligned([("CLUSTER", "RANGE", "STATE", "HOSTS"), *rows]))
 
 
+def _state_text(row: ClusterReport) -> str:
+    dead = row.get("HostsWithoutDataPath", 0)
+    if not dead:
+        return row["State"]
+    return f"{row['State']} (no data path to {dead} of {row['ReachableHosts']})"
+
+
 def summarise_clusters(clusters: Sequence[ClusterReport]) -> str:
     """Return the clusters in one line, for `weave status`. Other clusters that have left are omitted."""
-    return ", ".join(f"{row['Name']} ({row['State']})" for row in clusters if row["Local"] or row["State"] != LEFT)
+    return ", ".join(f"{row['Name']} ({_state_text(row)})" for row in clusters if row["Local"] or row["State"] != LEFT)

@@ -151,6 +151,11 @@ def _add_cluster_options(group: argparse._ArgumentGroup) -> None:
         default="",
         help="hosts of other clusters to connect to: name or address, optionally :port",
     )
+    add(
+        "--no-dns-fallback",
+        action="store_true",
+        help="resolve the names of other clusters only if they include the cluster name",
+    )
 
 
 def _add_dns_options(group: argparse._ArgumentGroup) -> None:

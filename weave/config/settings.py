@@ -101,6 +101,8 @@ class Settings:
     """The ranges that contain the IPAM ranges of all joined clusters."""
     cluster_peer: tuple[str, ...]
     no_dns: bool
+    no_dns_fallback: bool
+    """A name that the local cluster lacks is not looked up in the joined clusters."""
     dns_domain: str
     dns_cluster_domain: str
     """The DNS domain of Kubernetes services, or empty."""
@@ -201,6 +203,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         network_range=network,
         cluster_peer=parse_cluster_peers(given.cluster_peer, cluster, given.port),
         no_dns=given.no_dns,
+        no_dns_fallback=given.no_dns_fallback,
         dns_domain=given.dns_domain if given.dns_domain.endswith(".") else given.dns_domain + ".",
         dns_addresses=_dns_addresses(given, (*ranges, *network)),
         dns_cluster_domain=_cluster_domain(given),

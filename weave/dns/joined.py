@@ -1,14 +1,14 @@
 """The DNS names of containers in joined clusters.
 
 `db.east.weave.local` is the name `db` of the cluster `east`. `db.weave.local` resolves to the containers of all joined
-clusters, but only if the local cluster has no such name; `RecordStore` decides that. Answers omit unreachable hosts,
+clusters, but only if the local cluster neither has such a name nor had it recently. Answers omit unreachable hosts,
 unless a name has only hosts that were reachable a moment ago: their router or the relay is probably restarting. An
 imported weave service resolves to the IP that the local cluster has allocated for it, and hides the containers of the
 same name.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from weave.addresses import IPAddress
 from weave.dns.entry import SERVICE, NameEntry
@@ -25,10 +25,13 @@ class JoinedNames:
     and by the reverse name of its address.
     """
 
-    def __init__(self, domain: str) -> None:
+    def __init__(self, domain: str, *, has_fallback: bool = True) -> None:
+        """Without `has_fallback`, records are not indexed by their plain names."""
         self.reachable: frozenset[PeerName] = frozenset()
         self.recently_reachable: frozenset[PeerName] = frozenset()
         self._domain = domain
+        self._has_fallback = has_fallback
+        self._local_names: frozenset[str] = frozenset()
         self._entries: dict[_EntryKey, tuple[Labels, ...]] = {}
         """The names under which each entry is indexed."""
         self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
@@ -44,13 +47,18 @@ class JoinedNames:
         """Set the peers whose records are used for a name that has no record on a reachable peer."""
         self.recently_reachable = peers
 
+    def set_local_names(self, fqdns: Iterable[str]) -> None:
+        """Set the names that belong to the local cluster, and so are not the plain names of other clusters' records."""
+        self._local_names = frozenset(fqdns)
+
     def put(self, owner: PeerName, key: bytes, cluster: str, entry: NameEntry) -> None:
         """Add a DNS record, unless its name is outside the weave domain or too long with the cluster label added."""
         self.remove(owner, key)
         qualified = f"{entry.fqdn.removesuffix(self._domain)}{cluster}.{self._domain}"
         if not entry.fqdn.endswith(f".{self._domain}") or not is_registrable(qualified):
             return
-        names = self._entries[owner, key] = labels_of(entry.fqdn), labels_of(qualified), reverse_of(entry.address)
+        plain = (labels_of(entry.fqdn),) if self._has_fallback else ()
+        names = self._entries[owner, key] = *plain, labels_of(qualified), reverse_of(entry.address)
         for name in names:
             self._nodes.setdefault(name, {})[owner, key] = NameEntry(qualified, entry.address, entry.container)
             self._subtree_counts.update(name[depth:] for depth in range(1, len(name)))
@@ -82,7 +90,7 @@ class JoinedNames:
 
     def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Prefer reachable peers."""
-        entries = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items()]
+        entries = self._entries_at(name)
         preferred = [candidate for candidate in entries if candidate[0] in self.reachable] or [
             candidate for candidate in entries if candidate[0] in self.recently_reachable
         ]
@@ -95,8 +103,13 @@ class JoinedNames:
 
     def registered_addresses(self, fqdn: str) -> list[IPAddress]:
         """Return the addresses of a plain or qualified name, including those on unreachable hosts."""
-        entries = self._nodes.get(labels_of(fqdn), {}) if is_registrable(fqdn) else {}
-        return [entry.address for entry in entries.values()]
+        return [entry.address for _, entry in self._entries_at(labels_of(fqdn))] if is_registrable(fqdn) else []
+
+    def _entries_at(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
+        entries = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items()]
+        if entries and (fqdn := b".".join((*name, b"")).decode()) in self._local_names:
+            return [(owner, entry) for owner, entry in entries if entry.fqdn == fqdn]
+        return entries
 
     def names(self, reverse: Labels) -> set[str]:
         """Resolve a reverse name to cluster-qualified names such as `db.east.weave.local`. Skip unreachable peers."""

@@ -93,6 +93,7 @@ class RecordStore:
         ttl: int = 1,
         cluster_name: str = "",
         cluster_zone: ClusterZone | None = None,
+        has_fallback: bool = True,
     ):
         """Create an empty DNS record store; raise `LocalError` if `domain` is not a valid domain."""
         self.domain = domain.lower().rstrip(".") + "."
@@ -111,7 +112,7 @@ class RecordStore:
         """The zone `clusterset.local`, if the cluster has a name. Call `joined_changed` after a change."""
         self.find_network = QueryHook[[IPAddress], str]()
         """Returns the name of an address's network. Call `networks_changed` when its results change."""
-        self.joined = JoinedNames(self.domain)
+        self.joined = JoinedNames(self.domain, has_fallback=has_fallback)
         """The names of the joined clusters. Call `joined_changed` after a change."""
         self.is_syncing = QueryHook[[], bool]()
         """Returns whether a restarted router is still waiting for the names of the joined clusters."""
@@ -361,6 +362,10 @@ class RecordStore:
     def names(self, address: IPAddress) -> list[str]:
         """Return the sorted DNS names that resolve to an address."""
         return sorted(self._reachable_names(reverse_of(address)))
+
+    def common_names(self) -> set[str]:
+        """Return the names that any peer has registered outside the isolated Docker networks."""
+        return {entry.fqdn for entry in self._entries.values() if self.network_of(entry.address) == COMMON}
 
     def entries(self) -> list[NameRecord]:
         """Return all DNS registrations, sorted by name, address, owner and container."""

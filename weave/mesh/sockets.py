@@ -18,6 +18,9 @@ log = logging.getLogger("weave.mesh")
 
 DIAL_DEADLINE_S = 10.0
 LISTEN_BACKLOG = 256
+MAX_SEGMENT_BYTES = 1200
+"""The TCP MSS of control connections. Segments fit the smallest IPv6 MTU, so a path MTU black hole cannot stall them.
+The listener's MSS limits both directions."""
 ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - peers connect from anywhere
 
 
@@ -45,6 +48,7 @@ def _listen(address: str, port: int) -> trio.SocketListener:
             f"cannot listen on TCP {address} port {port}: {exc.strerror}; "
             "stop the process that uses the port, or choose another --port or --host"
         ) from exc
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, MAX_SEGMENT_BYTES)
     return trio.SocketListener(trio.socket.from_stdlib_socket(sock))
 
 

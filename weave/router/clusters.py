@@ -50,7 +50,7 @@ class JoinedClusters:
             routes = _cluster_routes(router)
             self.controller = _controller(router, routes, networks, self.endpoint_watch, services, pods)
             self.exports = _exports(router, self.controller, services)
-            self.base_components = [self.controller.base_component]
+            self.base_components = [self.controller.base_component, *_local_names(router)]
             self.route_components = [Component(name="routes to joined clusters", prepare_container=routes.prepare)]
             self.components = [self.controller.component, self.exports.component]
         elif any(state.inter_cluster_rows.values()):
@@ -83,13 +83,21 @@ class JoinedClusters:
 
 def joined_addresses(router: Controllers) -> list[IPAddress]:
     """Return the IPs of the reachable containers of joined clusters."""
-    reachable = router.linked.reachable()
+    reachable = router.linked.alive()
     return [
         address.ip
         for endpoint in router.link_manager.joined_table.endpoints()
         if endpoint.peer in reachable
         for address in endpoint.addresses
     ]
+
+
+def _local_names(router: Controllers) -> list[Component]:
+    from weave.features.clusters.local_names import LocalNames
+
+    if router.record_store is None:
+        return []
+    return [LocalNames(router.record_store, router.disk, router.persister).component]
 
 
 def _cluster_routes(router: Controllers) -> "ClusterRoutes":
@@ -102,6 +110,11 @@ def _cluster_routes(router: Controllers) -> "ClusterRoutes":
         return [bridge, *interfaces_of(router.containers.attachments())]
 
     return ClusterRoutes(interfaces, router.settings.ipalloc_default_subnet)
+
+
+def _live_tunnels(router: Controllers) -> set[PeerName]:
+    """Return the peers that answer the probes of the sleeve."""
+    return {PeerName(name) for name, status in router.sleeve.statuses.items() if status.established and not status.idle}
 
 
 def _dead_links(router: Controllers) -> set[PeerName]:
@@ -153,10 +166,12 @@ def _controller(
             ),
             routes_into=router.datapath.routes_into,
             dead_links=lambda: _dead_links(router),
+            live_tunnels=lambda: _live_tunnels(router),
             joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet,
             pod_labels=pods.labels_of,
         ),
     )
+    router.sleeve.on_change.subscribe(controller.tunnels_changed)
     networks.on_changed.subscribe(lambda: controller.exporter.channel_changed(names.CHANNEL))
     router.exposure.on_addresses.subscribe(lambda _addresses: routes.reconciler.trigger())
     pods.watch_labels(partial(controller.exporter.channel_changed, endpoints.CHANNEL))
@@ -185,7 +200,7 @@ def _exports(router: Controllers, clusters: "Clusters", services: Services) -> "
             record_store=router.record_store,
             members=clusters.members,
             joined=lambda: clusters.state.joined,
-            reachable=router.linked.reachable,
+            reachable=router.linked.alive,
             attached=lambda: [
                 address.ip for endpoint in router.endpoint_publisher.local() for address in endpoint.addresses
             ],

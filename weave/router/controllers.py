@@ -249,6 +249,7 @@ class Controllers:
                 ttl=settings.dns_ttl,
                 cluster_name="" if settings.cluster is None else settings.cluster.name,
                 cluster_zone=cluster_zone,
+                has_fallback=not settings.no_dns_fallback,
             )
         )
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from weave.clusters import Cluster
 from weave.controllers.lww import Versioned
-from weave.features.clusters.gossip import decode_cluster, decode_entry, encode_entry
+from weave.features.clusters.gossip import Registration, decode_cluster, decode_entry, encode_entry
 from weave.wire import WireError
 
 EAST = Cluster("east")
@@ -19,4 +19,8 @@ def target(data: bytes) -> None:
         assert decode_entry(EAST, encode_entry(entry)) == entry
 
 
-SEEDS: list[bytes] = [b"hub", b"east 10.40.0.0/13 fd00:40::/64", encode_entry(Versioned(2, False))]
+SEEDS: list[bytes] = [
+    b"hub",
+    b"east 10.40.0.0/13 fd00:40::/64",
+    encode_entry(Versioned(2, Registration(False, "id", 1))),
+]

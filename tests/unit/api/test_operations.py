@@ -54,6 +54,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("DELETE", "/egress/192.168.1.60", None, 404, "no rule says that containers leave by 192.168.1.60"),
     ("GET", "/clusters", None, 404, "start it with --cluster-name"),
     ("POST", "/clusters/invite", None, 404, "start it with --cluster-name"),
+    ("POST", "/clusters/readmit", {"cluster": "hub"}, 404, "start it with --cluster-name"),
     ("POST", "/clusters/leave", {"name": "east"}, 404, "start it with --cluster-name"),
     ("GET", "/imports", None, 404, "start it with --cluster-name"),
     ("POST", "/exports", {"begins": True}, 404, "start it with --cluster-name"),

@@ -34,6 +34,7 @@ from weave.controllers.links.underlay import (
     decide_link,
     degrade,
     is_behind_nat,
+    sleeve_addresses,
     upgrade,
     wants_tunnel,
     within,
@@ -45,7 +46,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import static_key_of
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.service import OBSERVED_ADDRESS, TRUSTS_LOCAL
-from weave.mesh.views import PeerView
+from weave.mesh.views import ConnectionView, PeerView
 from weave.names import PeerName
 from weave.net import (
     INNER_NETWORK,
@@ -552,7 +553,7 @@ class LinkManager:
             trusts = reported.get(TRUSTS_LOCAL)
             host = None if connection is None else host_of(connection.address)
             advertised = _valid(peer.addresses, ip_address)
-            self._record_sleeve_peer(peer, host, advertised)
+            self._record_sleeve_peer(peer, connection, advertised)
             self._record_tunnel_support(peer)
             result.append(
                 PeerUnderlay(
@@ -572,15 +573,15 @@ class LinkManager:
             )
         return result
 
-    def _record_sleeve_peer(self, peer: PeerView, host: IPAddress | None, advertised: Sequence[IPAddress]) -> None:
+    def _record_sleeve_peer(
+        self, peer: PeerView, connection: ConnectionView | None, advertised: Sequence[IPAddress]
+    ) -> None:
         """Record a peer's key and addresses for the sleeve process, once the key is known."""
         identity = self._mesh.identity_of(peer.name)
         if identity is None:
             return
-        hosts = dict.fromkeys([*([] if host is None else [host]), *advertised])
-        self._sleeve_peers[peer.name] = PeerConfig(
-            peer.name, Key(static_key_of(identity)), tuple((str(host), peer.control_port) for host in hosts)
-        )
+        addresses = sleeve_addresses(connection, advertised, peer.control_port)
+        self._sleeve_peers[peer.name] = PeerConfig(peer.name, Key(static_key_of(identity)), addresses)
 
 
 def _valid(texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:

@@ -21,11 +21,17 @@ class LinkedPeers:
         """The rendezvous relays of the joined clusters (`weave.features.clusters.rendezvous`)."""
         self.on_demand: frozenset[PeerName] = frozenset()
         """The peers to which the sleeve link may become idle."""
+        self.tunnelled: frozenset[PeerName] = frozenset()
+        """The hosts of unreachable clusters whose tunnel still answers, for example while the relay is down."""
         self._mesh = mesh
 
     def set_joined(self, peers: frozenset[PeerName]) -> None:
         """Set the known peers of the joined clusters."""
         self.joined = peers
+
+    def set_tunnelled(self, peers: frozenset[PeerName]) -> None:
+        """Set the hosts of unreachable clusters whose tunnel still answers."""
+        self.tunnelled = peers
 
     def set_rendezvous(self, relays: frozenset[PeerName], on_demand: frozenset[PeerName]) -> None:
         """Set the rendezvous relays, and the peers to which the sleeve link may therefore become idle."""
@@ -52,6 +58,10 @@ class LinkedPeers:
         own = self._mesh.core.reachable()
         inter = self._inter_cluster()
         return own if inter is None else own | (inter.core.reachable() & self.joined)
+
+    def alive(self) -> frozenset[PeerName]:
+        """Return the peers whose names and backends are valid: the reachable and the `tunnelled` peers."""
+        return self.reachable() | self.tunnelled
 
     def connections(self) -> list[ConnectionView]:
         """Return the control connections of this peer."""

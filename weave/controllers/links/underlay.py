@@ -10,8 +10,9 @@ used.
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.addresses import IPAddress, IPNetwork, host_of
 from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED, LinkCode
+from weave.mesh.views import ConnectionView
 from weave.names import PeerName
 from weave.net import SecureLink
 from weave.net.crypt.probing import LARGE_DROPPED, NEVER_ANSWERED, NO_LONGER_ANSWERED
@@ -116,6 +117,21 @@ def wants_tunnel(peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, 
         and capabilities.vxlan
         and peer.vxlan
     )
+
+
+def sleeve_addresses(
+    connection: ConnectionView | None, advertised: Sequence[IPAddress], port: int
+) -> tuple[tuple[str, int], ...]:
+    """Return the UDP addresses at which the sleeve tries a peer that listens on `port`, the most likely one first.
+
+    The port of an outbound control connection differs from `port` if a gateway forwards another public port.
+    """
+    addresses = [(str(address), port) for address in advertised]
+    if connection is not None and (host := host_of(connection.address)) is not None:
+        addresses.insert(0, (str(host), port))
+        if connection.outbound:
+            addresses.insert(0, (str(host), int(connection.address.rpartition(":")[2])))
+    return tuple(dict.fromkeys(addresses))
 
 
 def is_behind_nat(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:

@@ -4,7 +4,8 @@ from store import Store
 from store.changes import Delete
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
-from weave.features.clusters import known_hosts
+from weave.features.clusters import known_hosts, local_names
+from weave.features.clusters.controller import LOCAL_CLUSTER_TABLE
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.mesh.gossip.rows import Tables
 from weave.mesh.inter_cluster import InterClusterStore
@@ -18,7 +19,8 @@ def cleanup_component(routes: ClusterRoutes, store: Store, stored: Tables) -> Co
         await routes.reconciler.reconcile_now()
         if not routes.is_complete:
             raise EnvironmentFailure("the network namespace of a container is not accessible")
-        await store.commit([Delete(known_hosts.TABLE, key) for key in await store.read(known_hosts.TABLE)])
+        for table in (known_hosts.TABLE, local_names.TABLE, LOCAL_CLUSTER_TABLE):
+            await store.commit([Delete(table, key) for key in await store.read(table)])
         await InterClusterStore(store).commit([Delete(table, key) for table, rows in stored.items() for key in rows])
 
     reconciler = Reconciler("cluster-cleanup", clean_up, impact="cannot remove the routes to other clusters")

@@ -7,11 +7,12 @@ peers, DNS and the routes. It also updates the registry of clusters for `weave c
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import trio
 
 from store import Store
+from store.changes import Put
 from weave.addresses import IPAddress, IPNetwork
 from weave.api import codes
 from weave.api.clusters import UNREACHABLE, ClusterReport, JoinedEndpointReport
@@ -19,7 +20,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.legacy_text import read_errors
 from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
-from weave.clusters import CLUSTER, JOIN_VERSION, Cluster
+from weave.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION, Cluster
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import endpoint_report
@@ -31,7 +32,14 @@ from weave.errors import WeaveError
 from weave.features.clusters import known_hosts
 from weave.features.clusters.exchange import Exporter, Importer, ImportTargets
 from weave.features.clusters.findings import ClusterHealth, explain_subnet, unreachable_text
-from weave.features.clusters.gossip import MAX_VERSION, REGISTRY, cluster_in
+from weave.features.clusters.gossip import (
+    MAX_VERSION,
+    REGISTRY,
+    Registration,
+    cluster_id_in,
+    cluster_in,
+    decode_cluster,
+)
 from weave.features.clusters.kernel_routes import ClusterRoutes
 from weave.features.clusters.known_hosts import KnownHost
 from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
@@ -58,6 +66,9 @@ from weave.wire import WireError
 
 log = logging.getLogger("weave.clusters")
 
+LOCAL_CLUSTER_TABLE = "router.cluster"
+LOCAL_CLUSTER_KEY = b"local"
+"""This row has the name and ranges with which the router last ran, so that the next start recognises a change."""
 DEBOUNCE_S = 0.05
 DISCONNECT_DELAY_S = 1.0
 """Connections to a cluster that has left stay open for this time, so that the registry entry reaches that cluster."""
@@ -85,6 +96,8 @@ class ClusterDependencies:
     """Returns the host's routes that overlap a range and do not point to the bridge."""
     dead_links: Callable[[], Collection[PeerName]] = tuple
     """Returns the peers to which container traffic does not pass."""
+    live_tunnels: Callable[[], Collection[PeerName]] = tuple
+    """Returns the peers that answer the probes of a tunnel. Call `Clusters.tunnels_changed` after a change."""
     joined_subnets: Sequence[IPNetwork] = ()
     """The only local subnets that reach other clusters; empty if this host routes between subnets."""
     pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
@@ -118,6 +131,7 @@ class Clusters:
             self.state.registry,
             lambda _clusters: self._refresh(),
         )
+        self._stored: Cluster | None = None
         self._admitting = trio.Lock()
         self._targets: frozenset[str] = frozenset()
         self._closing: dict[PeerName, float] = {}
@@ -151,7 +165,7 @@ class Clusters:
         mesh = self._host.mesh
         inter = self._inter_cluster
         features = {CLUSTER: str(self.state.local)}
-        mesh.hello_features.subscribe(lambda: features)
+        mesh.hello_features.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_id})
         mesh.on_invited.subscribe(self._admit)
         mesh.on_published.subscribe(self.exporter.channel_changed)
         mesh.on_connections_changed.subscribe(self._reconciler.trigger)
@@ -193,17 +207,21 @@ class Clusters:
         )
 
     async def _recover(self) -> None:
-        for key, row in (await self._host.store.read(known_hosts.TABLE)).items():
-            try:
+        store = self._host.store
+        try:
+            if (row := (await store.read(LOCAL_CLUSTER_TABLE)).get(LOCAL_CLUSTER_KEY)) is not None:
+                self._stored = decode_cluster(row.decode())
+                self.state.set_former(self._stored)
+            for key, row in (await store.read(known_hosts.TABLE)).items():
                 self.known_hosts[PeerName(key.decode())] = KnownHost.decode(row)
-            except (WireError, UnicodeDecodeError) as exc:
-                log.warning("ignoring an invalid host of another cluster in the state file", extra=fields(reason=exc))
+        except (WireError, UnicodeDecodeError) as exc:
+            log.warning("ignoring an invalid cluster in the state file", extra=fields(reason=exc))
 
     # --- requests ------------------------------------------------------------------------------------------------
 
     def reports(self) -> list[ClusterReport]:
         """Return the name, IP ranges, state and host counts of each cluster, the local cluster first."""
-        return self.state.reports(self._inter_cluster.core.reachable())
+        return self.state.reports(self._inter_cluster.core.reachable(), self._host.dead_links())
 
     def endpoints(self) -> list[JoinedEndpointReport]:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
@@ -258,27 +276,43 @@ class Clusters:
         if not self.state.registered():
             raise Conflict(f"the cluster {cluster.name} has not joined any other cluster")
         unreachable = [row["Name"] for row in self.reports() if row["State"] == UNREACHABLE and row["Name"] != name]
-        await self._registry.put(
-            cluster, False, above_version=1
-        )  # every host of a cluster may register it with version 1
+        for version in self.state.versions(cluster):
+            entry = replace(self.state.registry.get(version) or Registration(is_joined=True), is_joined=False)
+            await self._registry.put(
+                version, entry, above_version=1
+            )  # every host of a cluster may register it with version 1
         return unreachable
+
+    async def readmit(self, cluster: Cluster) -> None:
+        """Register a cluster that has left again, because its host has invited the local cluster."""
+        if cluster == self.state.local or not self.state.has_left(cluster):
+            return
+        if (refusal := self.state.check_invited(cluster)) is not None:
+            raise Conflict(f"cannot readmit the cluster {cluster.name}: {refusal[1]}")
+        await self._registry.put(cluster, self.state.admission(cluster))
+
+    def tunnels_changed(self) -> None:
+        """Reconcile, if a tunnel to a host of an unreachable cluster has started or stopped answering."""
+        if self._tunnelled_peers() != self._host.linked.tunnelled:
+            self._refresh()
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
     def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
         if peer.is_inter_cluster_responder:
-            return self.state.check_responder(cluster_in(peer.hello.features))
+            return self.state.check_responder(cluster_in(peer.hello.features), cluster_id_in(peer.hello.features))
         return self._check_peer(peer.hello)
 
     def _check_peer(self, hello: Hello) -> Refusal | None:
         remote = cluster_in(hello.features)
+        claimed_id = cluster_id_in(hello.features)
         if CLUSTER in hello.features and remote is None:
             return Reason.MALFORMED, "the cluster name or range is invalid"
         if INTER_CLUSTER in hello.features:
-            return self.state.check_initiator(remote)
+            return self.state.check_initiator(remote, claimed_id)
         if JOIN_VERSION in hello.features and remote is not None:
-            return self.state.check_invited(remote.within_families(self.state.network_ranges))
-        return self.state.check_member(remote)
+            return self.state.check_invited(remote.within_families(self.state.network_ranges), claimed_id)
+        return self.state.check_member(remote, claimed_id)
 
     async def _admit(self, hello: Hello) -> None:
         """Register the cluster that has redeemed an invitation, so that no other cluster can take its range."""
@@ -290,11 +324,10 @@ class Clusters:
             refusal = self._check_peer(hello)  # a concurrent request may have taken the range
             if refusal is not None:
                 raise LinkClosed(refusal[1])
+            cluster = remote.within_families(self.state.network_ranges)
             try:
                 await self._registry.put(
-                    remote.within_families(self.state.network_ranges),
-                    True,
-                    above_version=min(version, MAX_VERSION // 2),
+                    cluster, self.state.admission(cluster), above_version=min(version, MAX_VERSION // 2)
                 )
             except WeaveError as exc:
                 raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
@@ -323,12 +356,27 @@ class Clusters:
         own = self._host.mesh.core.nicknames()
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._host.linked.set_joined(frozenset(peers))
-        self._importer.set_peers(peers)
+        self._host.linked.set_tunnelled(self._tunnelled_peers())
+        self._importer.set_peers(peers, self._inter_cluster.core.reachable() | self._host.linked.tunnelled)
         self._update_known_hosts(peers)
         self.on_members_changed()
         self._reconciler.trigger()
         self._cleanup.trigger()
         self._rendezvous.trigger()
+
+    def _unreachable_clusters(self) -> set[Cluster]:
+        reachable = self._inter_cluster.core.reachable()
+        return set(self.state.joined) - {cluster for peer, cluster in self.state.peers.items() if peer in reachable}
+
+    def _tunnelled_peers(self) -> frozenset[PeerName]:
+        """Return the hosts of unreachable clusters whose tunnel answers.
+
+        If another host of a cluster is reachable, the control connections work, and so the host's router is down.
+        """
+        unreachable = self._unreachable_clusters()
+        if not unreachable:
+            return frozenset()
+        return frozenset(peer for peer in self._host.live_tunnels() if self.state.peers.get(peer) in unreachable)
 
     def _update_known_hosts(self, peers: Mapping[PeerName, Cluster]) -> None:
         core = self._inter_cluster.core
@@ -338,8 +386,7 @@ class Clusters:
             for peer, cluster in peers.items()
             if (identity := core.identity_of(peer)) is not None
         }
-        unreachable = set(self.state.joined) - {cluster for peer, cluster in peers.items() if core.is_reachable(peer)}
-        hosts = known_hosts.merge_hosts(self.known_hosts, current, unreachable)
+        hosts = known_hosts.merge_hosts(self.known_hosts, current, self._unreachable_clusters())
         if hosts != self.known_hosts:
             self._host.persister.enqueue(known_hosts.changed_rows(self.known_hosts, hosts))
             self.known_hosts = hosts
@@ -358,9 +405,18 @@ class Clusters:
         self._update_routes()
         now = trio.current_time()
         self._problems = {text: self._problems.get(text, now) for text in self._disconnected()}
-        if self.state.registry.get(self.state.local) is None:
-            await self._registry.put(self.state.local, True)
+        await self._register()
         await self._registry.compact()
+
+    async def _register(self) -> None:
+        """Register the local cluster, or the change of its name or ranges."""
+        local = self.state.local
+        if (entry := self.state.local_registration()) is not None:
+            await self._registry.put(local, entry, above_version=entry.generation)
+        if self._stored != local:
+            await self._host.store.commit([Put(LOCAL_CLUSTER_TABLE, LOCAL_CLUSTER_KEY, str(local).encode())])
+            self._stored = local
+            self.state.set_former(local)
 
     def _update_targets(self) -> None:
         """Set the addresses that the inter-cluster mesh dials.
@@ -397,7 +453,7 @@ class Clusters:
         self._closing = {
             view.peer: self._closing.get(view.peer, now + DISCONNECT_DELAY_S)
             for view in self._inter_cluster.core.connections()
-            if self.state.check_responder(cluster_in(view.features)) is not None
+            if self.state.check_responder(cluster_in(view.features), cluster_id_in(view.features)) is not None
         }
         for peer, due in self._closing.items():
             if now >= due:

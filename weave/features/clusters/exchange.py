@@ -80,7 +80,7 @@ class Exporter:
         """Return whether other clusters may receive a DNS entry. Names in isolated Docker networks are not exported."""
         try:
             return self._network_of(decode_name_entry(entry.key, entry.value or b"").address) == COMMON
-        except WireError:  # the catalogue counts invalid entries
+        except WireError:  # the record store counts invalid entries
             return False
 
 
@@ -108,8 +108,8 @@ class Importer:
         """Return the pod labels and the Kubernetes namespace labels of an endpoint in a joined cluster."""
         return self._pod_labels.get((peer, mac), UNKNOWN_LABELS)
 
-    def set_peers(self, peers: Mapping[PeerName, Cluster]) -> None:
-        """Set the peers of the joined clusters. Call this also when their reachability changes."""
+    def set_peers(self, peers: Mapping[PeerName, Cluster], alive: frozenset[PeerName]) -> None:
+        """Set the peers of the joined clusters, and the peers whose names are valid."""
         before = self._peers
         self._peers = peers
         core = self._inter_cluster.core
@@ -124,7 +124,7 @@ class Importer:
                 ],
             )
         if self._imports.record_store is not None:
-            self._imports.record_store.joined.set_reachable(core.reachable())
+            self._imports.record_store.joined.set_reachable(alive)
             self._imports.record_store.joined_changed()
         self._imports.links_changed()
 
@@ -153,14 +153,14 @@ class Importer:
         self._pod_labels.pop((change.owner, mac), None)
         if change.value is not None:
             try:
-                decoded = endpoints.decode_endpoint(change.owner, change.key, change.value)
+                announced = endpoints.decode_endpoint(change.owner, change.key, change.value)
             except WireError:
                 self.refused["bad endpoint of another cluster"] += 1
             else:
                 addresses = tuple(
-                    address for address in decoded.addresses if self._is_in_range(change.owner, address.ip)
+                    address for address in announced.addresses if self._is_in_range(change.owner, address.ip)
                 )
-                endpoint = replace(decoded, addresses=addresses) if addresses else None
+                endpoint = replace(announced, addresses=addresses) if addresses else None
                 if (labels := decode_pod_labels(change.value)) != UNKNOWN_LABELS:
                     self._pod_labels[change.owner, mac] = labels
         self._imports.endpoints.put(change.owner, mac, endpoint)

@@ -1,13 +1,16 @@
 """The wire formats that only the inter-cluster mesh uses. No I/O.
 
-channel `clusters`   key: "NAME RANGE..."     value: map {"v": version, "j": joined (true) or left (false)}
+channel `clusters`   key: "NAME RANGE..."     value: map {"v": version, "j": joined (true) or left (false),
+                                                          "i": cluster ID, "g": generation}
 """
 
+import hashlib
 from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import lru_cache
 
 from weave.addresses import parse_network
-from weave.clusters import CLUSTER, Cluster, check_cluster_name
+from weave.clusters import CLUSTER, CLUSTER_ID, Cluster, check_cluster_name
 from weave.controllers.lww import Codec, Versioned
 from weave.errors import LocalError
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL
@@ -16,14 +19,40 @@ from weave.wire import WireError, expect_bool, expect_int, expect_map, expect_st
 MAX_VERSION = 1 << 48
 """The highest version of a registry entry. A successor of every valid version can still be encoded."""
 CACHED_CLUSTERS = 1024
+ID_CHARACTERS = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Registration:
+    """The registry's value for one name and set of ranges."""
+
+    is_joined: bool
+    id: str = ""
+    """The ID of the cluster; empty if the ID is that of `derive_id`, as in the entries of earlier releases."""
+    generation: int = 0
+    """How often the cluster's name or ranges have changed. The entry with the highest generation is current."""
+
+
+def derive_id(cluster: Cluster, version: int = 0) -> str:
+    """Return the ID of a cluster that first registers with this name and these ranges.
+
+    All hosts of a new cluster derive the same ID without an agreement. A `version` distinguishes a later cluster.
+    """
+    return hashlib.sha256(f"{cluster} {version}".encode()).hexdigest()[:ID_CHARACTERS]
+
+
+def cluster_id_in(features: Mapping[str, object]) -> str:
+    """Return the cluster ID in a peer's hello; empty if missing or invalid."""
+    cluster_id = features.get(CLUSTER_ID)
+    return cluster_id if isinstance(cluster_id, str) else ""
 
 
 def decode_cluster(value: object) -> Cluster:
     """Parse a cluster's name and IP ranges from `NAME RANGE...`; raise `WireError` if invalid or not canonical."""
     text = expect_str(value, "a cluster")
-    name, *words = text.split(" ")
+    name, *ranges = text.split(" ")
     try:
-        cluster = Cluster(check_cluster_name(name), tuple(map(parse_network, words)))
+        cluster = Cluster(check_cluster_name(name), tuple(map(parse_network, ranges)))
     except LocalError as exc:
         raise WireError(str(exc)) from exc
     if str(cluster) != text or [range_.version for range_ in cluster.ranges] not in ([], [4], [6], [4, 6]):
@@ -45,21 +74,26 @@ def _parse(text: str) -> Cluster | None:
         return None
 
 
-def encode_entry(entry: Versioned[bool]) -> bytes:
+def encode_entry(entry: Versioned[Registration]) -> bytes:
     """Encode whether a cluster has joined or left, for the gossip channel `clusters`."""
-    return pack({"j": bool(entry.value), "v": entry.version})
+    registration = entry.value or Registration(is_joined=False)
+    return pack({"g": registration.generation, "i": registration.id, "j": registration.is_joined, "v": entry.version})
 
 
-def decode_entry(_cluster: Cluster, value: bytes) -> Versioned[bool]:
+def decode_entry(_cluster: Cluster, value: bytes) -> Versioned[Registration]:
     """Decode whether a cluster has joined or left, from the channel `clusters`; raise `WireError` if invalid."""
     body = expect_map(unpack(value), "a cluster")
     return Versioned(
         expect_int(body.get("v"), "the version of a cluster", 1, MAX_VERSION),
-        expect_bool(body.get("j"), "the state of a cluster"),
+        Registration(
+            expect_bool(body.get("j"), "the state of a cluster"),
+            expect_str(body.get("i", ""), "the ID of a cluster", most=ID_CHARACTERS),
+            expect_int(body.get("g", 0), "the generation of a cluster", 0, MAX_VERSION // 2),
+        ),
     )
 
 
-REGISTRY: Codec[Cluster, Versioned[bool]] = Codec(
+REGISTRY: Codec[Cluster, Versioned[Registration]] = Codec(
     REGISTRY_CHANNEL,
     lambda cluster: str(cluster).encode(),
     lambda key: decode_cluster(key.decode()),

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 from weave.api.clusters import UNNAMED, render_clusters
 from weave.api.errors import FeatureOff
 from weave.api.server.operations import ApiCall, Field, FieldShape, Operation
-from weave.api.server.replies import ApiReply
+from weave.api.server.replies import DONE, ApiReply
+from weave.errors import LocalError
+from weave.wire import WireError
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import Clusters
@@ -33,6 +35,17 @@ async def _invite(controller: "Clusters | None", call: ApiCall) -> ApiReply:
 async def _leave(controller: "Clusters | None", call: ApiCall) -> ApiReply:
     unreachable = await _require_cluster_name(controller).leave(call.text("name"))
     return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
+
+
+async def _readmit(controller: "Clusters | None", call: ApiCall) -> ApiReply:
+    from weave.features.clusters.gossip import decode_cluster
+
+    try:
+        cluster = decode_cluster(call.text("cluster"))
+    except WireError as exc:
+        raise LocalError(str(exc)) from exc
+    await _require_cluster_name(controller).readmit(cluster)
+    return DONE
 
 
 def operations(controller: "Clusters | None") -> tuple[Operation, ...]:
@@ -62,5 +75,14 @@ def operations(controller: "Clusters | None") -> tuple[Operation, ...]:
             "the clusters that are unreachable, and so have not been notified yet",
             subject="clusters",
             fields=(Field("name", FieldShape.TEXT, "The cluster to remove; by default the local cluster.", "east"),),
+        ),
+        Operation(
+            "POST",
+            "/clusters/readmit",
+            "Accept a cluster that has left again",
+            partial(_readmit, controller),
+            "nothing",
+            subject="clusters",
+            fields=(Field("cluster", FieldShape.TEXT, "The name and the ranges, separated by spaces.", "hub"),),
         ),
     )

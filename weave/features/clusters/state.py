@@ -1,7 +1,9 @@
 """Decide which clusters are joined, and which connections to refuse. No I/O.
 
-The registry is a last-writer-wins map from a cluster to True (joined) or False (left). The entry of a cluster that has
-left is never deleted, so that a host that was offline cannot register the cluster again.
+The registry is a last-writer-wins map from a name and ranges to a `Registration`. Entries with the same ID describe
+one cluster, before and after a change of its name or ranges. Its hosts count as one cluster while they restart with the
+new options. The entries of a cluster that has left are never deleted, so that a host that was offline cannot register
+the cluster again.
 
 Invariant: the ranges of the local cluster and of the clusters in `joined` do not overlap, and lie in `--network-range`.
 The handshake refuses a conflicting cluster. Two conflicting clusters can still register during a partition; a router
@@ -16,6 +18,7 @@ from weave.api import clusters as api
 from weave.api.clusters import ClusterReport
 from weave.clusters import Cluster, free_range
 from weave.controllers.lww import LwwMap
+from weave.features.clusters.gossip import Registration, derive_id
 from weave.mesh.handshake.reasons import Reason, Refusal
 from weave.names import PeerName
 
@@ -26,25 +29,37 @@ class ClusterState:
     def __init__(self, local: Cluster, network_ranges: Sequence[IPNetwork]) -> None:
         self.local = local
         self.network_ranges = tuple(network_ranges)
-        self.registry = LwwMap[Cluster, bool]()
+        self.registry = LwwMap[Cluster, Registration]()
         self.joined: tuple[Cluster, ...] = ()
         """The other clusters whose containers this host routes to, reachable or not."""
         self.conflicts: dict[Cluster, Refusal] = {}
         """The registered clusters that this host does not route to, each with the reason."""
         self.peers: Mapping[PeerName, Cluster] = {}
         """The cluster of each known peer of the inter-cluster mesh."""
+        self.local_id = derive_id(local)
+        self.predecessor: Cluster | None = None
+        """The former name and ranges of the local cluster, until the change has been registered."""
+        self._former: Cluster | None = None
+        self._versions: dict[str, list[Cluster]] = {}
+        """The registered names and ranges of each cluster ID, the newest first."""
+
+    def set_former(self, former: Cluster | None) -> None:
+        """Set the name and ranges with which this router last ran; None if they are unknown."""
+        self._former = former
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
         """Record the cluster to which each peer belongs, and recompute `joined` and `conflicts`.
 
         Call this method also when a cluster joins or leaves.
         """
-        self.peers = peers
+        self._index()
+        current = {cluster: self._current(cluster) for cluster in set(peers.values())}
+        self.peers = {peer: current[cluster] or self._unregistered(peer, cluster) for peer, cluster in peers.items()}
         self.conflicts = {}
-        with_hosts = set(peers.values())
-        joined = list[Cluster]()
+        with_hosts = set(self.peers.values())
+        joined: list[Cluster] = []
         candidates = [] if self.has_left(self.local) else self.registered()
-        for cluster in sorted(candidates, key=lambda cluster: (cluster not in with_hosts, cluster not in self.joined)):
+        for cluster in sorted(candidates, key=lambda other: (other not in with_hosts, other not in self.joined)):
             conflict = self._conflict(cluster, joined)
             if conflict is None:
                 joined.append(cluster)
@@ -52,16 +67,87 @@ class ClusterState:
                 self.conflicts[cluster] = conflict
         self.joined = tuple(sorted(joined, key=str))
 
+    def _index(self) -> None:
+        entries = self.registry.current()
+        self._versions = {}
+        for cluster in sorted(entries, key=lambda cluster: (-entries[cluster].generation, str(cluster))):
+            self._versions.setdefault(self._registered_id(cluster), []).append(cluster)
+        self.predecessor = self._find_predecessor(entries)
+        self.local_id = self._registered_id(self.predecessor or self.local)
+
+    def _find_predecessor(self, entries: Mapping[Cluster, Registration]) -> Cluster | None:
+        """Return the joined cluster that the local options change. An earlier release has not stored `_former`."""
+        if self._former is not None:
+            candidates = [self._former] if self._former in entries and self._former != self.local else []
+        else:
+            candidates = [] if self.local in entries else [old for old in entries if old.name == self.local.name]
+        for former in sorted(candidates, key=str):
+            versions = self._versions[self._registered_id(former)]
+            if self.local.can_succeed(former) and versions[0] != self.local and self._are_joined(versions):
+                return former
+        return None
+
+    def _are_joined(self, versions: Iterable[Cluster]) -> bool:
+        return all(entry is None or entry.is_joined for entry in map(self.registry.get, versions))
+
+    def _registered_id(self, cluster: Cluster) -> str:
+        entry = self.registry.get(cluster)
+        return entry.id if entry is not None and entry.id else derive_id(cluster)
+
+    def id_of(self, cluster: Cluster, claimed_id: str = "") -> str:
+        """Return a cluster's ID. `claimed_id`, from a hello, identifies a change that is not in the registry yet."""
+        if cluster == self.local:
+            return self.local_id
+        versions = [self.local] if claimed_id == self.local_id else self._versions.get(claimed_id, [])
+        if self.registry.get(cluster) is None and any(map(cluster.can_succeed, versions)):
+            return claimed_id
+        return self._registered_id(cluster)
+
+    def versions(self, cluster: Cluster) -> list[Cluster]:
+        """Return all registered names and ranges of a cluster, the newest first."""
+        return self._versions.get(self.id_of(cluster), [])
+
+    def _current(self, cluster: Cluster) -> Cluster | None:
+        """Return the newest name and ranges of a cluster that fit `--network-range`; None if it is not registered."""
+        if self.id_of(cluster) == self.local_id:
+            return self.local
+        versions = self.versions(cluster)
+        fitting = [version for version in versions if version == version.within_families(self.network_ranges)]
+        return next(iter(fitting or versions), None)
+
+    def _unregistered(self, peer: PeerName, cluster: Cluster) -> Cluster:
+        """Keep a peer in its cluster while the registry entry of the cluster's change is on its way."""
+        before = self.peers.get(peer)
+        return (self._current(before) or cluster) if before is not None and cluster.can_succeed(before) else cluster
+
+    def _others(self) -> list[Cluster]:
+        """Return the current name and ranges of each other cluster, joined or left, sorted."""
+        current = (self._current(versions[0]) for versions in self._versions.values())
+        return sorted((cluster for cluster in current if cluster is not None and cluster != self.local), key=str)
+
     def registered(self) -> list[Cluster]:
         """Return the other clusters that have joined and not left, sorted."""
-        return sorted(
-            (cluster for cluster, is_joined in self.registry.current().items() if is_joined and cluster != self.local),
-            key=str,
-        )
+        return [cluster for cluster in self._others() if not self.has_left(cluster)]
 
-    def has_left(self, cluster: Cluster) -> bool:
+    def has_left(self, cluster: Cluster, claimed_id: str = "") -> bool:
         """Return whether a cluster has left the network."""
-        return self.registry.get(cluster) is False
+        versions = self._versions.get(self.id_of(cluster, claimed_id), ())
+        return not self._are_joined(versions)
+
+    def local_registration(self) -> Registration | None:
+        """Return the registry entry that the local cluster needs; None if the registry is up to date."""
+        if self.predecessor is None:
+            return Registration(is_joined=True) if self.registry.get(self.local) is None else None
+        newest = self.registry.get(self.versions(self.predecessor)[0])
+        assert newest is not None, "`versions` lists only registered clusters"
+        return Registration(is_joined=True, id=self.local_id, generation=newest.generation + 1)
+
+    def admission(self, cluster: Cluster) -> Registration:
+        """Return the registry entry of a cluster that joins. It gets a new ID if its name and ranges were in use."""
+        entry = self.registry.get(cluster)
+        if entry is None or cluster in self.registered():
+            return entry or Registration(is_joined=True)
+        return Registration(is_joined=True, id=derive_id(cluster, self.registry.next_version(cluster)))
 
     def joined_peers(self) -> dict[PeerName, Cluster]:
         """Return the known peers of the joined clusters."""
@@ -74,41 +160,54 @@ class ClusterState:
 
     def named(self, name: str) -> Cluster | None:
         """Return the cluster with this name, if any. If several have the name, prefer one rejected for a conflict."""
-        matching = (cluster for cluster in (*self.conflicts, *self.registered(), self.local) if cluster.name == name)
-        return next(matching, None)
+        clusters = (*self.conflicts, *self.registered(), self.local)
+        return next((cluster for cluster in clusters if cluster.name == name), None)
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
-    def check_member(self, remote: Cluster | None) -> Refusal | None:
+    def check_member(self, remote: Cluster | None, claimed_id: str = "") -> Refusal | None:
         """Return a refusal if a peer in the local cluster's mesh announces a different cluster; otherwise None."""
-        if remote is None or remote == self.local:
+        if remote is None or self._is_local(remote, claimed_id):
             return None
         return Reason.OTHER_CLUSTER, f"{self.local}, and {remote}"
 
-    def check_responder(self, remote: Cluster | None) -> Refusal | None:
+    def check_responder(self, remote: Cluster | None, claimed_id: str = "") -> Refusal | None:
         """Return the reason to refuse an outbound inter-cluster connection, or None.
 
         Conflicts between IP ranges are not checked here: the peer that accepts the connection checks them.
         """
         if remote is None:
             return Reason.NO_CLUSTER, ""
-        return (Reason.CLUSTER_LEFT, remote.name) if remote != self.local and self.has_left(remote) else None
-
-    def check_initiator(self, remote: Cluster | None) -> Refusal | None:
-        """Return the reason to refuse an inbound inter-cluster connection, or None."""
-        if remote is None or self.has_left(remote):
-            return self.check_responder(remote)
-        if remote == self.local:
+        if self._is_local(remote, claimed_id) or not self.has_left(remote, claimed_id):
             return None
-        return self._conflict(remote, () if self.registry.get(remote) else self.registered())
+        return Reason.CLUSTER_LEFT, remote.name
 
-    def check_invited(self, remote: Cluster) -> Refusal | None:
+    def check_initiator(self, remote: Cluster | None, claimed_id: str = "") -> Refusal | None:
+        """Return the reason to refuse an inbound inter-cluster connection, or None."""
+        if remote is None or self.has_left(remote, claimed_id) or self._is_local(remote, claimed_id):
+            return self.check_responder(remote, claimed_id)
+        remote_id = self.id_of(remote, claimed_id)
+        others = (
+            []
+            if self.registry.get(remote)
+            else [other for other in self.registered() if self.id_of(other) != remote_id]
+        )
+        has_changed = any(version != remote for version in self._versions.get(remote_id, ()))
+        # A cluster may have added an address family that this host's --network-range does not have yet.
+        return self._conflict(remote.within_families(self.network_ranges) if has_changed else remote, others)
+
+    def _is_local(self, remote: Cluster, claimed_id: str) -> bool:
+        return self.id_of(remote, claimed_id) == self.local_id
+
+    def check_invited(self, remote: Cluster, claimed_id: str = "") -> Refusal | None:
         """Return the reason to refuse a cluster that presents an invitation token, or None to accept the cluster.
 
         A cluster joins only once. A second request with the same name and IP range is refused, because it may come from
-        a different cluster.
+        a different cluster. A request with the cluster's ID is accepted: the cluster needs the password again.
         """
         others = self.registered()
+        if remote in others and claimed_id == self.id_of(remote):
+            return None
         if remote in others:
             return Reason.CLUSTER_CONFLICT, (
                 "this cluster has joined already; add hosts with its own `weave invite`, "
@@ -120,7 +219,7 @@ class ClusterState:
         """Return why `cluster` conflicts with the local cluster, `others` or `--network-range`; None if it does not."""
         known = (self.local, *others)
         for range_ in cluster.ranges:
-            network = next((network for network in self.network_ranges if network.version == range_.version), None)
+            network = next((whole for whole in self.network_ranges if whole.version == range_.version), None)
             if network is None:
                 return Reason.CLUSTER_CONFLICT, (
                     f"--network-range has no IPv{range_.version} range for {range_}; use "
@@ -130,7 +229,7 @@ class ClusterState:
             if owner is not None or not is_within(range_, network):
                 cause = f"is outside {network}" if owner is None else f"overlaps cluster {owner.name}"
                 free = free_range(range_, network, [taken for other in known for taken in other.ranges])
-                ranges = ",".join(str(free if network == range_ else network) for network in cluster.ranges)
+                ranges = ",".join(str(free if own == range_ else own) for own in cluster.ranges)
                 fix = "--network-range is full; enlarge it" if free is None else f"use --ipalloc-range {ranges}"
                 subject = range_ if len(cluster.ranges) == 1 else f"the IPv{range_.version} range"  # fits a refusal
                 return Reason.CLUSTER_CONFLICT, f"{subject} {cause}; {fix}"
@@ -140,14 +239,17 @@ class ClusterState:
 
     # --- reports -------------------------------------------------------------------------------------------------
 
-    def reports(self, reachable: Collection[PeerName]) -> list[ClusterReport]:
+    def reports(self, reachable: Collection[PeerName], dead_links: Collection[PeerName] = ()) -> list[ClusterReport]:
         """Return the status of each cluster, the local cluster first.
 
         If the local cluster has left the network of clusters, return only its own status.
         """
         hosts = Counter(self.peers.values())
         up = Counter(cluster for peer, cluster in self.peers.items() if peer in reachable)
-        others = () if self.has_left(self.local) else self.registry.current().keys() - {self.local}
+        dead = Counter(
+            cluster for peer, cluster in self.joined_peers().items() if peer in reachable and peer in dead_links
+        )
+        others = [] if self.has_left(self.local) else self._others()
         return [
             {
                 "Name": cluster.name,
@@ -157,8 +259,10 @@ class ClusterState:
                 "Hosts": hosts[cluster],
                 "ReachableHosts": up[cluster],
                 "Version": self.registry.next_version(cluster) - 1,
+                "ID": self.id_of(cluster),
+                "HostsWithoutDataPath": dead[cluster],
             }
-            for cluster in (self.local, *sorted(others, key=str))
+            for cluster in (self.local, *others)
         ]
 
     def _state(self, cluster: Cluster, reachable_hosts: int) -> str:

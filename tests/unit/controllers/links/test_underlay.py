@@ -6,7 +6,14 @@ import pytest
 
 from weave.addresses import host_of
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
-from weave.controllers.links.underlay import LinkCapabilities, PeerUnderlay, decide_link, is_behind_nat
+from weave.controllers.links.underlay import (
+    LinkCapabilities,
+    PeerUnderlay,
+    decide_link,
+    is_behind_nat,
+    sleeve_addresses,
+)
+from weave.mesh.views import ConnectionView
 from weave.names import PeerName
 
 HERE = ip_address("192.0.2.1")
@@ -139,3 +146,10 @@ def test_translation_is_noticed_by_both_ends(case, translated):
 
 def test_a_host_with_no_known_local_address_reports_no_nat():
     assert not is_behind_nat(peer(observed_address=HERE), ())
+
+
+@pytest.mark.parametrize(("outbound", "ports"), [(True, [7000, 6783]), (False, [6783])])
+def test_the_sleeve_tries_the_public_port_that_the_control_connection_has_dialled(outbound, ports):
+    connection = ConnectionView(1, PeerName("h2"), "h2", f"{GATEWAY}:7000", outbound, True, 0.0, None, False, {})
+    expected = (*((str(GATEWAY), port) for port in ports), (str(THERE), 6783))
+    assert sleeve_addresses(connection, [THERE], 6783) == expected

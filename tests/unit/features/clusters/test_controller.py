@@ -81,6 +81,7 @@ class Host:
         self.linked, self.endpoints = LinkedPeers(mesh), EndpointTable()
         self.record_store = RecordStore(me=self.me, cluster_name=decode_cluster(cluster).name)
         self.routes, self.host_routes = Routes(list, ()), list[ForeignRoute]()
+        self.tunnels: set[str] = set()
         self.clusters = Clusters(
             decode_cluster(cluster),
             [ip_network("10.32.0.0/11")],
@@ -96,6 +97,7 @@ class Host:
                 self.routes,
                 lambda address: "back" if address in ISOLATED else "",
                 lambda _: self.host_routes,
+                live_tunnels=lambda: self.tunnels,
                 pod_labels=pod_labels,
             ),
         )
@@ -367,3 +369,39 @@ async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_
         assert KnownHost.decode(w1.clusters.known_hosts[e1.me].encode()) == w1.clusters.known_hosts[e1.me]
         await w1.clusters.leave("east")
         assert w1.clusters.known_hosts == {}
+
+
+async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answers() -> None:
+    w1 = Host("w1", WEST)
+    e1 = Host("e1", EAST, w1)
+    w1.tunnels.add(e1.me)
+    async with started(w1):
+        async with started(e1):
+            e1.run_container("db", "10.40.0.1")
+            await until(lambda: w1.record_store.addresses("db.east"))
+        await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnelled)
+        assert w1.record_store.addresses("db.east") == [ip_address("10.40.0.1")]
+        w1.tunnels.clear()
+        w1.clusters.tunnels_changed()
+        assert (w1.record_store.addresses("db.east"), w1.linked.alive()) == ([], {w1.me})
+
+
+async def test_a_rebuilt_relay_with_the_name_of_a_removed_relay_connects_once_it_is_readmitted() -> None:
+    relay, rebuilt = Host("r1", "hub"), Host("r2", "hub")
+    e1 = Host("e1", EAST, relay)
+    async with started(e1, rebuilt):
+        async with started(relay):
+            await until(lambda: e1.states().get("hub") == "connected")
+        await e1.clusters.leave("hub")
+        await e1.clusters.readmit(decode_cluster("hub"))
+        e1.inter.connect([address_of(rebuilt.mesh)])
+        await until(lambda: e1.states()["hub"] == rebuilt.states().get("east") == "connected")
+        assert rebuilt.states()["hub"] == "local"
+
+
+async def test_the_segments_of_both_ends_of_a_control_connection_fit_a_small_path_mtu() -> None:
+    w1 = Host("w1", WEST)
+    async with started(w1, e1 := Host("e1", EAST, w1)):
+        await until(lambda: w1.inter._links and e1.inter._links)
+        links = [*w1.inter._links.values(), *e1.inter._links.values()]
+        assert max(link.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) for link in links) <= 1200

@@ -4,12 +4,14 @@ from ipaddress import ip_network
 
 import pytest
 
+from weave.api.clusters import render_clusters
 from weave.clusters import Cluster
 from weave.controllers.lww import Versioned
-from weave.features.clusters.gossip import decode_cluster
+from weave.features.clusters.gossip import Registration, decode_cluster, decode_entry, derive_id
 from weave.features.clusters.state import ClusterState
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, Reason
 from weave.names import PeerName
+from weave.wire import pack
 
 WEST, EAST, NORTH = map(decode_cluster, ("west 10.32.0.0/13", "east 10.40.0.0/13", "north 10.40.0.0/14"))
 H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
@@ -18,7 +20,7 @@ H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 def west(*joined: Cluster, left: tuple[Cluster, ...] = ()) -> ClusterState:
     state = ClusterState(WEST, [ip_network("10.32.0.0/11")])
     for cluster in (*joined, *left):
-        state.registry.set(H1, cluster, Versioned(2, cluster in joined))
+        state.registry.set(H1, cluster, Versioned(2, Registration(cluster in joined)))
     state.update({H1: WEST, H2: EAST})
     return state
 
@@ -95,7 +97,7 @@ def test_a_cluster_that_has_left_keeps_its_own_connections_and_no_other_cluster(
 def test_of_two_clusters_that_registered_in_a_partition_the_one_in_use_stays() -> None:
     state = west(NORTH)
     state.update({H3: NORTH})
-    state.registry.set(H2, EAST, Versioned(1, True))
+    state.registry.set(H2, EAST, Versioned(1, Registration(True)))
     state.update({H2: EAST, H3: NORTH})
     assert (state.joined_peers(), [*state.conflicts]) == ({H3: NORTH}, [EAST])
 
@@ -113,3 +115,64 @@ def test_an_unreachable_cluster_stays_joined() -> None:
         ("local", 1, 1),
         ("unreachable", 1, 0),
     ]
+
+
+EAST_ID = derive_id(EAST)
+ORIENT, DUAL_EAST = map(decode_cluster, ("orient 10.40.0.0/13", "east 10.40.0.0/13 fd00:40::/64"))
+
+
+def changed(state: ClusterState, cluster: Cluster, peers: dict[PeerName, Cluster]) -> ClusterState:
+    state.registry.set(H3, cluster, Versioned(2, Registration(is_joined=True, id=EAST_ID, generation=1)))
+    state.update(peers)
+    return state
+
+
+@pytest.mark.parametrize("new", [ORIENT, DUAL_EAST])
+def test_a_changed_cluster_is_admitted_by_its_id_before_the_registry_has_the_change(new: Cluster) -> None:
+    state = west(EAST)
+    assert state.check_initiator(new, EAST_ID) is None
+    assert state.check_initiator(new, derive_id(new)) is not None
+    state.update({H2: new})
+    assert state.joined_peers() == {H2: EAST}
+
+
+def test_an_id_does_not_admit_another_range() -> None:
+    assert west(EAST).check_initiator(NORTH, EAST_ID) is not None
+
+
+def test_hosts_with_the_old_and_the_new_name_are_one_cluster() -> None:
+    state = changed(west(EAST), ORIENT, {H2: EAST, H3: ORIENT})
+    assert (state.joined_peers(), state.conflicts) == ({H2: ORIENT, H3: ORIENT}, {})
+    assert [(row["Name"], row["ID"], row["Hosts"]) for row in state.reports(())[1:]] == [("orient", EAST_ID, 2)]
+    assert state.check_initiator(EAST, EAST_ID) is state.check_invited(decode_cluster("east 10.48.0.0/13")) is None
+
+
+def test_a_host_without_ipv6_keeps_the_ipv4_range_of_a_cluster_that_has_added_ipv6() -> None:
+    state = changed(west(EAST), DUAL_EAST, {H2: DUAL_EAST})
+    assert (state.joined_peers(), state.check_initiator(DUAL_EAST, EAST_ID)) == ({H2: EAST}, None)
+
+
+def test_a_cluster_that_has_left_does_not_return_under_a_new_name() -> None:
+    state = west(left=(EAST,))
+    assert state.check_initiator(ORIENT, EAST_ID) == (Reason.CLUSTER_LEFT, "orient")
+    assert changed(state, ORIENT, {H2: ORIENT}).joined == ()
+    assert state.admission(EAST).id not in ("", EAST_ID)
+
+
+@pytest.mark.parametrize(("new", "former"), [(ORIENT, EAST), (DUAL_EAST, EAST), (DUAL_EAST, None)])
+def test_a_router_with_changed_options_keeps_the_id_of_an_earlier_release(new: Cluster, former: Cluster | None) -> None:
+    state = ClusterState(new, [ip_network("10.32.0.0/11"), ip_network("fd00::/16")])
+    state.set_former(former)
+    state.registry.set(H1, EAST, decode_entry(EAST, pack({"j": True, "v": 1})))
+    state.update({H2: EAST})
+    assert state.local_registration() == Registration(is_joined=True, id=EAST_ID, generation=1)
+    assert (state.check_member(EAST, EAST_ID), state.registered(), state.peers) == (None, [], {H2: new})
+    assert changed(state, new, {}).local_registration() is None
+
+
+def test_a_joined_cluster_may_redeem_another_token_with_its_id() -> None:
+    assert west(EAST).check_invited(EAST, EAST_ID) is None
+
+
+def test_a_cluster_without_a_data_path_is_not_listed_as_connected_alone() -> None:
+    assert "connected (no data path to 1 of 1)" in render_clusters(west(EAST).reports({H1, H2}, {H2}))

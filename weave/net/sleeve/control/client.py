@@ -294,11 +294,11 @@ class SleeveClient:
     # -- helpers -------------------------------------------------------------------------------------------------
 
     def _update_status(self, status: Status) -> None:
-        before = {name: (peer.established, peer.address) for name, peer in self.statuses.items()}
+        before = {name: (peer.established, peer.idle, peer.address) for name, peer in self.statuses.items()}
         self.statuses = {peer.name: peer for peer in status.peers}
         self.counters = status.counters
         self.has_fast_path = status.has_fast_path
-        if before != {name: (peer.established, peer.address) for name, peer in self.statuses.items()}:
+        if before != {name: (peer.established, peer.idle, peer.address) for name, peer in self.statuses.items()}:
             self.on_change()
 
     def _disconnected(self) -> None:
