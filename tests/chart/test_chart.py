@@ -223,7 +223,10 @@ def test_values_become_the_options_of_the_programs():
         }
     )
     assert (options.range, settings.mtu, options.network_namespaces) == ("10.48.0.0/16,fd00:a::/64", 1400, ("*",))
-    assert (sorted(options.external_pools.pools), options.external_pools.takes_all) == (["inner", "public"], False)
+    assert (sorted(options.external_pools.pools), options.external_pools.is_default_class) == (
+        ["inner", "public"],
+        False,
+    )
     assert options.extra_arguments[-4:] == (
         "--bgp=192.0.2.1,as=4200000000,port=1179",
         "--bgp-as=4200000001",

@@ -16,7 +16,7 @@ from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S
 from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, STARTING_S, LinkManager
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import Multicast
-from weave.controllers.links.underlay import Ability
+from weave.controllers.links.underlay import LinkCapabilities
 from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import Identity
@@ -159,7 +159,7 @@ class Host:
             LinkedPeers(self.mesh),
             self.datapath,
             self.sleeve,
-            Ability(sleeve=True),
+            LinkCapabilities(sleeve=True),
             Multicast(ME, self.mesh, self.datapath),
             self.prober,
         )
@@ -184,7 +184,7 @@ class Host:
 
     @property
     def modes(self) -> list[str]:
-        return [link.mode for link in self.manager.shown_links()]
+        return [link.mode for link in self.manager.reported_links()]
 
 
 def h2(**features: object) -> PeerView:
@@ -219,11 +219,11 @@ async def test_malformed_gossip_is_refused_and_the_link_stays(autojump_clock: Mo
         assert (host.datapath.remotes, host.datapath.endpoints) == ([Remote(H2, H2_ADDRESS)], [WEB])
 
 
-async def test_an_unreachable_peer_keeps_its_entries_but_has_no_living_endpoints(autojump_clock: MockClock) -> None:
+async def test_an_unreachable_peer_keeps_its_entries_but_has_no_reachable_endpoints(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         await host.receive(ANNOUNCEMENT)
         await host.set_peers(replace(h2(), reachable=False))
-        assert (host.datapath.endpoints, host.manager.living_endpoints()) == ([WEB], [])
+        assert (host.datapath.endpoints, host.manager.reachable_endpoints()) == ([WEB], [])
 
 
 @pytest.mark.parametrize(
