@@ -203,7 +203,7 @@ def _check(scenario: Scenario) -> Iterator[str]:
     source, target, client = CONTAINERS["h1"][0], CONTAINERS["h2"][0], CONTAINERS["h3"][0]
     for command in (("weave", "check"), ("weave", "check", source, target)):
         done = scenario.lab.execute("h3", *command)
-        [*_, verdict] = done.stdout.splitlines() or ["?"]
+        verdict = (done.stdout or done.stderr).partition("\n")[0]
         output = f"{' '.join(command)}: {verdict}"
         expect(done.returncode == 0, output)
         yield output
