@@ -5,7 +5,7 @@
               "d": whether to resolve the destination's name; "h": whether all probes have passed;
               "k": `Flow.container` or nil; "e": `Flow.frontend` as [IP, port] or nil
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
-              "k": the code of each step, finding or probe verdict. Older routers send no codes.
+              "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
 
 Unknown keys are ignored. A request requires only the addresses. Strings that are shown to users must be printable and
 are limited in length.
@@ -113,9 +113,9 @@ def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
     return [_step(*columns) for columns in zip(rows, fields, _codes(body, len(rows)), strict=True)]
 
 
-def _codes(body: Mapping[str, object], count: int) -> list[str]:
+def _codes(body: Mapping[str, object], count: int, key: str = "k") -> list[str]:
     """Decode the codes of `count` results. The codes are empty if an older router sent the message."""
-    listed = expect_list(body.get("k", [""] * count), "codes", size=count)
+    listed = expect_list(body.get(key, [""] * count), "codes", size=count)
     return [expect_str(code, "a code", most=MAX_CODE) for code in listed]
 
 
@@ -134,7 +134,7 @@ def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
             for row in packets
         ],
         "x": [_plain_fields(row["Verdict"]) for row in packets],
-        "k": [row["Verdict"]["Code"] for row in packets],
+        "y": [row["Verdict"]["Code"] for row in packets],
     }
 
 
@@ -142,7 +142,7 @@ def decode_packets(body: Mapping[str, object]) -> list[PacketsReport]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
     rows = expect_list(body.get("v"), "packets", most=MAX_FLOWS)
     fields = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
-    return [_counted(*columns) for columns in zip(rows, fields, _codes(body, len(rows)), strict=True)]
+    return [_counted(*columns) for columns in zip(rows, fields, _codes(body, len(rows), "y"), strict=True)]
 
 
 def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> Mapping[str, Plain]:
