@@ -33,6 +33,13 @@ SECOND_ROUTER = FindingType(
     "a second router tried to start on this host and was refused",
     remedy="if a service or container keeps starting that router, stop it",
 )
+POLICY_NOT_LOADED = FindingType(
+    "policy-not-loaded",
+    "router",
+    BROKEN,
+    "all containers on this host are blocked, because weave-npc has not loaded its rules since the boot",
+    remedy="start weave-npc, and fix what `weave policy status` reports; to stop using policy, run `weave-npc --wipe`",
+)
 TOO_MANY_HOST_ADDRESSES = FindingType(
     "too-many-host-addresses",
     "router",

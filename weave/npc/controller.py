@@ -109,6 +109,7 @@ class Controller:
     _unknown_labels: UnknownLabels = field(default_factory=UnknownLabels)
     _placement: Placement = field(init=False)
     _reconciler: Reconciler = field(init=False)
+    _boot_guard: Reconciler = field(init=False)
     _error: str = "nothing is enforced yet"
     _settled: trio.Event = field(default_factory=trio.Event)
     """Signals that a ruleset update is in force. A new event then replaces this event."""
@@ -119,6 +120,9 @@ class Controller:
     def __post_init__(self) -> None:
         self._reconciler = Reconciler(
             "policy", self._reconcile, impact="cannot enforce policy", max_backoff_s=MAX_BACKOFF_S
+        )
+        self._boot_guard = Reconciler(
+            "boot-guard", self._report_required, impact="after a boot, containers may start before policy is enforced"
         )
         self.enforcer = Enforcer(self.options, self.kernel)
         self.watch = RouterWatch(self.router_socket, self.endpoint_store, self._trigger)
@@ -142,6 +146,7 @@ class Controller:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.source.run, self._deliver)
             nursery.start_soon(self.watch.run)
+            nursery.start_soon(self._boot_guard.run)
             nursery.start_soon(self.enforcer.run)
             nursery.start_soon(self.names.run)
             nursery.start_soon(self.http.run)
@@ -242,6 +247,7 @@ class Controller:
         self._settled.set()
         self._settled = trio.Event()
         self.enforced.set()
+        self._boot_guard.trigger()
         if first:
             log.info(
                 "policy is enforced",
@@ -253,6 +259,12 @@ class Controller:
                     sets=len(rules.sets),
                 ),
             )
+
+    async def _report_required(self) -> None:
+        """Let the router block containers after a boot while policies exist. On Kubernetes, the agent delays pods."""
+        if self.mode is Mode.CONTAINERS and self.placed is not None:
+            cluster = self.placed.cluster
+            await self.watch.report_required(bool(cluster.policies or cluster.cluster_policies))
 
     def _place(self, endpoints: Sequence[RouterEndpoint]) -> Placed:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""

@@ -27,6 +27,7 @@ from weave.npc.kernel.enforcer import EnforcerOptions
 from weave.npc.kernel.netlink import Kernel
 from weave.npc.options import ControllerSettings, parse_options
 from weave.npc.placement import Mode
+from weave.npc.router_watch import report_policy_required
 from weave.npc.ruleset.nft_text import empty_text
 from weave.npc.source.directory import DirectorySource
 from weave.npc.source.store import Source
@@ -116,6 +117,8 @@ async def wipe(settings: ControllerSettings) -> None:
         domains_file(settings).unlink(missing_ok=True)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
+    if is_running(settings.socket):
+        await report_policy_required(settings.socket, is_required=False)
 
 
 def domains_file(settings: ControllerSettings) -> Path:

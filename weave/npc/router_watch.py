@@ -41,6 +41,7 @@ class RouterWatch:
     _generation: int | None = field(default=None)
     _joined_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
+    _reported_required: bool | None = field(default=None)
 
     async def run(self) -> None:
         """Long-poll the router for changes to its endpoints, retrying after errors; never returns."""
@@ -50,6 +51,12 @@ class RouterWatch:
             except WeaveError as exc:
                 self._disconnected(str(exc))
                 await trio.sleep(RETRY_S)
+
+    async def report_required(self, is_required: bool) -> None:
+        """Report whether there are policies, unless the router is down or already has this value."""
+        if not self.error and is_required != self._reported_required:
+            await report_policy_required(self.socket, is_required=is_required)
+            self._reported_required = is_required
 
     def _update(self, response: object) -> None:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
@@ -73,6 +80,7 @@ class RouterWatch:
 
     def _disconnected(self, reason: str) -> None:
         self._generation = None
+        self._reported_required = None
         if not self.error or not self.endpoint_store.is_synced:
             log.log(
                 logging.DEBUG if self.error == reason else logging.WARNING,
@@ -87,9 +95,9 @@ class RouterWatch:
             query["joined_after"] = str(self._joined_generation)
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             if self.error:  # it may have restarted with other options
-                response = await http_get(self.socket, request_path("dns-address"))
+                response = await _request(self.socket, "GET", request_path("dns-address"))
                 self.has_dns = response.status != HTTPStatus.NOT_FOUND
-            response = await http_get(self.socket, request_path("endpoints", query=query))
+            response = await _request(self.socket, "GET", request_path("endpoints", query=query))
             if response.status != HTTPStatus.OK:
                 raise RemoteError(
                     f"cannot list the router's endpoints (status {response.status}); run the same "
@@ -102,12 +110,22 @@ class RouterWatch:
         raise EnvironmentFailure(f"the router at {self.socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
 
 
-async def http_get(socket: Path, path: str) -> HttpResponse:
-    """Send a GET request on a unix socket; raise `EnvironmentFailure` if there is no response."""
+async def report_policy_required(socket: Path, *, is_required: bool) -> None:
+    """Report to the router whether containers must wait for this controller after a boot."""
+    with trio.move_on_after(RESPONSE_DEADLINE_S):
+        response = await _request(socket, "PUT" if is_required else "DELETE", request_path("policy", "required"))
+        if response.status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):  # older routers lack the operation
+            return
+        raise EnvironmentFailure(f"the router cannot store the setting: {response.text.strip()}")
+    raise EnvironmentFailure(f"the router at {socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
+
+
+async def _request(socket: Path, method: str, path: str) -> HttpResponse:
+    """Send a request on a unix socket; raise `EnvironmentFailure` if there is no response."""
     reader = ResponseReader()
     try:
         async with await trio.open_unix_socket(str(socket)) as stream:
-            await stream.send_all(encode_request("GET", path, accept="application/json", content_type=None, body=b""))
+            await stream.send_all(encode_request(method, path, accept="application/json", content_type=None, body=b""))
             while True:
                 response = reader.feed(await stream.receive_some(CHUNK))
                 if response is not None:

@@ -15,6 +15,7 @@ from weave.features.docker import routes as docker_routes
 from weave.features.egress import routes as egress_routes
 from weave.features.exports import routes as export_routes
 from weave.features.flows import routes as flow_routes
+from weave.features.policy_guard import routes as policy_guard_routes
 from weave.features.policy_rollback import routes as policy_routes
 from weave.features.revocation import routes as revocation_routes
 from weave.features.services import routes as service_routes
@@ -46,6 +47,7 @@ def _base_components(router: RouterFeatures, host_lock: Component) -> list[Compo
 def _other_components(router: RouterFeatures) -> list[Component]:
     """Return the components that start once the mesh runs."""
     components = [
+        router.policy_guard.component,
         router.synced.component,
         router.hosts.component,
         router.name_registrar.component,
@@ -118,6 +120,7 @@ def feature_operations(router: RouterFeatures) -> Sequence[Operation]:
     """Return the API operations of all features."""
     return [
         *flow_routes.operations(router.flows),
+        *policy_guard_routes.operations(router.policy_guard),
         *policy_routes.operations(router.policy_changes),
         *service_routes.operations(router.services),
         *vip_routes.operations(router.vips.load_balancers, router.vips.drain),

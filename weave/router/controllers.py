@@ -73,7 +73,7 @@ from weave.net import (
     has_tap,
     sleeve_psk,
 )
-from weave.net.containers.admission import has_policy_table
+from weave.net.containers.admission import has_policy_rules
 from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, decoders
 from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRows
@@ -346,7 +346,7 @@ class Controllers:
         readiness = Readiness(
             self.address_manager,
             lambda: self.link_manager.failure,
-            lambda: not settings.expect_npc or has_policy_table(),
+            lambda: not settings.expect_npc or has_policy_rules(),
         )
         return {
             "weave-net": NetPlugin(

@@ -30,6 +30,7 @@ from weave.features.networks.pods import PodInterfaces
 from weave.features.podman.networks import PodmanNetworks
 from weave.features.podman.plugin import NetavarkPlugin
 from weave.features.podman.ports import PublishedPorts
+from weave.features.policy_guard.controller import PolicyGuard
 from weave.features.policy_rollback.controller import PolicyChanges, journal_file
 from weave.features.services.controller import Services
 from weave.features.vip.feature import Vips
@@ -133,6 +134,7 @@ class RouterFeatures(Controllers):
             settings.dns_domain,
             self.services.reports,
         )
+        self.policy_guard = PolicyGuard(settings.database)
         self.policy_changes = PolicyChanges(journal_file(settings.database))
         self.hosts = HostAddressController(
             self.mesh,

@@ -84,7 +84,7 @@ def a_trace(source: str, destination: str, state: State) -> TraceReport:
 
 
 class FakeFlows:
-    """Implements `weave.api.control.Flows`."""
+    """Implements `weave.api.control.FlowsApi`."""
 
     async def report(self, query: FlowQuery) -> FlowsReport:
         return {
@@ -198,7 +198,7 @@ class FakeDrain:
 
 
 class FakeExtras:
-    """Implements `weave.api.control.SecondaryInterfaces`."""
+    """Implements `weave.api.control.SecondaryInterfacesApi`."""
 
     def __init__(self) -> None:
         self.made: list[SecondaryAttachment] = []
@@ -214,6 +214,13 @@ class FakeExtras:
 
     def attachments(self) -> Sequence[SecondaryAttachment]:
         return self.made
+
+
+class FakePolicyGuard:
+    """Stands in for the controller of the feature."""
+
+    async def set_required(self, *, is_required: bool) -> None:
+        self.is_required = is_required
 
 
 class FakePolicyChanges:
@@ -262,7 +269,7 @@ class FakeLoadBalancers:
 
 
 class FakePods:
-    """Implements `weave.api.control.PodInterfaces`."""
+    """Implements `weave.api.control.PodInterfacesApi`."""
 
     def __init__(self) -> None:
         self.told: dict[str, Any] = {}
@@ -335,6 +342,7 @@ class FakeControl:
     service_updates: list[bytes] = field(default_factory=list)
     specs: list[AttachSpec] = field(default_factory=list)
     flows: FakeFlows = field(default_factory=FakeFlows)
+    policy_guard: FakePolicyGuard = field(default_factory=FakePolicyGuard)
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
     services: FakeServices = field(default_factory=FakeServices)
     egress: FakeEgress = field(default_factory=FakeEgress)

@@ -31,6 +31,8 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("GET", "/flows?to=shop/db&since=60", None, 200, "c2            shop/db  5432/tcp         1204"),
     ("GET", "/flows?port=x", None, 400, "'x' is not a valid port"),
     ("GET", "/flows?since=999999", None, 400, "'since' should be from 1 to 691200"),
+    ("PUT", "/policy/required", None, 200, '{"Required": true}'),
+    ("DELETE", "/policy/required", None, 200, '{"Required": false}'),
     ("PUT", "/policy/change", b"?", 400, "the policy change cannot be read"),
     ("GET", "/policy/change/5f2c", None, 200, '{"State": "watched"'),
     ("POST", "/policy/change/5f2c", None, 200, '{"State": "kept"'),

@@ -18,8 +18,8 @@ from weave.addresses import IPAddress
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, Element, get_element, get_table
-from weave.nft.hooks import ADMISSION
+from weave.netlink.nftables import NFPROTO_BRIDGE, NFPROTO_INET, NOT_FOUND, Element, get_element, get_table
+from weave.nft.hooks import ADMISSION, POLICY
 
 SETS = {4: "admitted4", 6: "admitted6"}
 _NO_TABLE = frozenset({errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL})
@@ -30,6 +30,12 @@ def has_policy_table() -> bool:
     """Return whether the policy controller's nftables table exists in the calling thread's network namespace."""
     with Netlink(NETLINK_NETFILTER) as netfilter:
         return _exists(netfilter, get_table(NFPROTO_BRIDGE, ADMISSION.name), _NO_TABLE)
+
+
+def has_policy_rules() -> bool:
+    """Return whether the policy controller has loaded its rules. The router may load the admission table first."""
+    with Netlink(NETLINK_NETFILTER) as netfilter:
+        return _exists(netfilter, get_table(NFPROTO_INET, POLICY.name), _NO_TABLE)
 
 
 def are_admitted(netfilter: Netlink, addresses: Sequence[IPAddress]) -> bool:

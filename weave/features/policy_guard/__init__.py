@@ -1,0 +1,1 @@
+"""Blocks containers after a boot, until `weave-npc` has loaded its rules."""

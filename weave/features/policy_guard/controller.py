@@ -1,0 +1,79 @@
+"""Keep a reboot from opening network policy.
+
+A reboot clears the rules of `weave-npc`, and runtimes can start containers before `weave-npc` has loaded them again. So
+`weave-npc` reports whether it has policies, and the router stores that in a marker file. After a boot, the router then
+loads the controller's admission table itself, with no address admitted. The controller's first ruleset replaces it.
+"""
+
+import logging
+import socket
+from pathlib import Path
+
+import trio
+
+from store.files import sync_directory
+from weave.api import codes
+from weave.api.check import FindingReport
+from weave.controllers.component import Component
+from weave.errors import EnvironmentFailure
+from weave.features.policy_guard.ruleset import blocking_ruleset
+from weave.net.containers.admission import has_policy_rules, has_policy_table
+from weave.net.naming import HOST_PREFIX
+from weave.nft.runner import load
+from weave.system.text_files import replace_file
+
+log = logging.getLogger("weave.policy")
+
+
+class PolicyGuard:
+    """Stores whether this host has network policies, and blocks its containers while their rules are missing."""
+
+    def __init__(self, database: Path) -> None:
+        """The marker is a separate file beside `database`, so that restoring the state file does not change it."""
+        self._marker = database.with_name(f"{database.name}.policy")
+        self._lock = trio.Lock()
+        self._has_blocked = False
+
+    @property
+    def component(self) -> Component:
+        """Return the start-up step, which must precede the first attachment."""
+        return Component(name="policy guard", recover=self._recover, warnings=self._warnings)
+
+    async def set_required(self, *, is_required: bool) -> None:
+        """Store whether containers must wait for `weave-npc` after a boot."""
+        async with self._lock:
+            try:
+                await trio.to_thread.run_sync(self._write_marker, is_required)
+            except OSError as exc:
+                raise EnvironmentFailure(f"cannot update {self._marker}: {exc.strerror}") from exc
+
+    def _write_marker(self, is_required: bool) -> None:
+        if is_required == self._marker.exists():
+            return
+        if is_required:
+            replace_file(self._marker, [], 0o644, sync=True)
+        else:
+            self._marker.unlink()
+        sync_directory(self._marker.parent)
+
+    async def _recover(self) -> None:
+        if not self._marker.exists():
+            return
+        if has_policy_table():
+            self._has_blocked = not has_policy_rules()  # the previous router process loaded the table
+        elif any(name.startswith(HOST_PREFIX) for _, name in socket.if_nameindex()):
+            # This is no boot: the rules were removed from running containers while the router was stopped.
+            await self.set_required(is_required=False)
+        else:
+            await load(
+                blocking_ruleset(HOST_PREFIX),
+                None,
+                "block containers until policy is loaded",
+                "check that nftables works",
+            )
+            self._has_blocked = True
+            log.info("containers are blocked until weave-npc has loaded its rules")
+
+    def _warnings(self) -> list[FindingReport]:
+        self._has_blocked = self._has_blocked and has_policy_table() and not has_policy_rules()
+        return [codes.POLICY_NOT_LOADED.finding()] if self._has_blocked else []

@@ -1,0 +1,17 @@
+"""The nftables rules that block all containers."""
+
+from weave.nft.hooks import ADMISSION, hook_text
+
+
+def blocking_ruleset(port_prefix: str) -> str:
+    """Return the transaction that creates the admission table of `weave-npc`, with no admitted address.
+
+    `weave-npc` cannot load the table at the same time, because it waits for the router's API.
+    """
+    lines = [f"add table {ADMISSION}"]
+    for chain, interface in (("sending", "iifname"), ("receiving", "oifname")):
+        lines += [
+            f"add chain {ADMISSION} {chain} {{ {hook_text(ADMISSION, chain)} }}",
+            f'add rule {ADMISSION} {chain} {interface} "{port_prefix}*" drop',
+        ]
+    return "\n".join(lines) + "\n"
