@@ -15,6 +15,8 @@ MAX_NAME_CHARACTERS = 32
 """The same limit as in Cilium. Two ranges and a name fit into the detail text of a handshake refusal."""
 MIN_FREE_ADDRESSES = 256
 """The smallest range that `free_range` suggests as a replacement for a larger range."""
+SITE_BITS = 5
+"""A new site gets 1/32 of `--network-range`: a /16 of the usual /11."""
 CLUSTER = "cluster"
 """The key of the sender's cluster in a hello, and in a peer record of the inter-cluster mesh."""
 CLUSTER_ID = "cluster_id"
@@ -22,6 +24,8 @@ CLUSTER_ID = "cluster_id"
 JOIN_VERSION = "cluster_version"
 """The hello key with which `weave cluster join` asks to register a cluster. The value is the version of that cluster's
 own registry entry, which the registration must supersede."""
+FREE_RANGES = "free_ranges"
+"""The hello key for the `--ipalloc-range` that a router with an open invitation offers to a new site."""
 _NAME = re.compile(rf"(?=.{{1,{MAX_NAME_CHARACTERS}}}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?", re.ASCII)
 
 
@@ -76,3 +80,14 @@ def free_range(wanted: IPNetwork, network: IPNetwork, taken: Sequence[IPNetwork]
         if start + size - 1 <= int(network[-1]):
             return ip_network((network[start - int(network[0])], prefix))
     return None
+
+
+def site_range(network: IPNetwork, taken: Sequence[IPNetwork], avoided: IPNetwork) -> IPNetwork | None:
+    """Return a free range for a new site that leaves room for further sites; None if `network` is full.
+
+    The range overlaps `avoided`, the default range, only as a last resort, so that an existing cluster can join later.
+    """
+    smallest = network.max_prefixlen - (MIN_FREE_ADDRESSES - 1).bit_length()
+    prefix = max(network.prefixlen + SITE_BITS, 64 if network.version == 6 else 0)
+    wanted = ip_network((network[0], min(prefix, smallest)))
+    return free_range(wanted, network, [*taken, avoided]) or free_range(wanted, network, taken)

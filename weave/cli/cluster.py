@@ -48,7 +48,7 @@ def invite(as_json: bool) -> None:
 @click.argument("hosts", nargs=-1, required=True, metavar="HOST...")
 @click.option("--name", metavar="NAME", help="Name of this cluster, unless its router already has a --cluster-name.")
 @click.option(
-    "--ipalloc-range", "ranges", metavar="CIDR[,CIDR]", help="Range of a new cluster, whose router is not running yet."
+    "--ipalloc-range", "ranges", metavar="CIDR[,CIDR]", help="Range of a new cluster (default: a free range)."
 )
 @click.option(
     "--save-password",
@@ -70,23 +70,56 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     HOSTs become --cluster-peer addresses, so every host of this cluster should be able to reach them.
     """
     from weave.cli.host.install import check_peers, read_token
-    from weave.install import clusters
+    from weave.install import clusters, validation
 
     check_peers(hosts, INVITE)
     report = _running_router()
+    if report is None and ranges is None:
+        ranges = _configured_ranges(root)
     request = clusters.join_request(hosts, name, ranges, report)
     _check_destination(save_password, root, is_running=report is not None)
-    network = clusters.redeem(request, read_token(hosts[0], INVITE))
-    options = {**({} if ranges is None else {"--ipalloc-range": ranges}), **clusters.cluster_options(request, network)}
+
+    def options_of(request: "JoinRequest", network: "JoinSettings") -> dict[str, str]:
+        is_explicit = ranges is not None or request.needs_range
+        range_option = {"--ipalloc-range": clusters.ranges_text(request.cluster)} if is_explicit else {}
+        return range_option | clusters.cluster_options(request, network)
+
+    def validate(request: "JoinRequest", network: "JoinSettings") -> None:
+        if save_password is None:
+            validation.check_service(root, (), _service_settings(root, network, options_of(request, network)))
+        else:
+            clusters.check_options(request, network)
+
+    request, network = clusters.redeem(request, read_token(hosts[0], INVITE), validate)
+    if report is not None and (inviter := clusters.inviter_to_readmit(report, network)) is not None:
+        client().call("POST", "clusters", "readmit", body={"cluster": str(inviter)})
+    if request.needs_range:
+        click.echo(f"weave: this cluster has the range {clusters.ranges_text(request.cluster)}", err=True)
     if save_password is None:
-        _change_service(root, network, options)
+        _change_service(root, network, options_of(request, network))
     else:
-        _print_options(request, network, options, save_password.absolute())
+        _print_options(request, network, options_of(request, network), save_password.absolute())
     if not network.password:
         click.echo(
             f"weave: the network of {hosts[0]} has no password: any machine that can connect to a host can join",
             err=True,
         )
+
+
+def _configured_ranges(root: Path) -> str | None:
+    """Return the `--ipalloc-range` of a router that has never run; None if the options file sets no range."""
+    from weave.install import files
+
+    if files.database(root).exists():
+        raise LocalError("the router is not running; start it, or specify the cluster's range with --ipalloc-range")
+    return files.shared_options(root).get("--ipalloc-range")
+
+
+def _service_settings(root: Path, network: "JoinSettings", options: dict[str, str]) -> "JoinSettings":
+    """Return the network's password, with this cluster's options instead of the inviting cluster's."""
+    from weave.install import files
+
+    return replace(network, options=files.shared_options(root) | options)
 
 
 def _running_router() -> "Report | None":
@@ -124,7 +157,7 @@ def _change_service(root: Path, network: "JoinSettings", options: dict[str, str]
     from weave.install import clusters, files
 
     own = files.shared_options(root)
-    click.echo("\n".join(files.install(files.installed_package(), root, (), replace(network, options=own | options))))
+    click.echo("\n".join(files.install(files.installed_package(), root, (), _service_settings(root, network, options))))
     for warning in clusters.option_warnings(own, network):
         click.echo(f"weave: {warning}", err=True)
     if files.has_systemd(root):
@@ -149,7 +182,8 @@ def _print_options(request: "JoinRequest", network: "JoinSettings", options: dic
     click.echo(
         "weave: restart every router of this cluster with these options"
         + (
-            "; until all have restarted, also pass the current password with --accept-password-file"
+            "; until all have restarted, also pass the current password with --accept-password-file, in a "
+            "file whose name ends in .previous"
             if request.has_password
             else ""
         ),

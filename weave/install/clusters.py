@@ -1,33 +1,42 @@
 """The steps of `weave cluster join`: identify the local cluster, redeem the token, and derive the router's options."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from weave.addresses import parse_network
+from weave.addresses import IPNetwork, parse_network
+from weave.api.clusters import LEFT
 from weave.api.report import Report
-from weave.clusters import CLUSTER, JOIN_VERSION, Cluster, check_cluster_name
+from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster, check_cluster_name
 from weave.config.clusters import parse_cluster_peers
 from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAULT_VXLAN_PORT
 from weave.config.settings import parse_settings
 from weave.errors import EnvironmentFailure, LocalError
-from weave.install import joining
+from weave.install import joining, validation
 from weave.install.layout import password_text
 from weave.mesh.handshake.hello import Hello
-from weave.mesh.handshake.reasons import Reason
+from weave.mesh.handshake.reasons import HandshakeRefused, Reason
 from weave.mesh.invitations import JOINING_PEER, JoinSettings
 from weave.system.text_files import replace_file
+from weave.wire import Plain
 
 __all__ = [
     "JoinRequest",
     "JoinSettings",
+    "check_options",
     "cluster_options",
+    "inviter_to_readmit",
     "join_request",
     "option_warnings",
+    "parse_ranges",
+    "ranges_text",
     "redeem",
+    "require_ranges",
     "save_password",
 ]
 
+RANGE_ATTEMPTS = 3
+"""Sites that join at the same time are offered the same range. Each site that is refused asks again."""
 _PASSWORD_COMMENT = "# Made by `weave cluster join`. The first line is the password."  # noqa: S105 - no secret
 _SAME_IN_ALL_CLUSTERS = {
     "--dns-domain": (DEFAULT_DNS_DOMAIN, "names do not resolve between the clusters"),
@@ -48,6 +57,10 @@ class JoinRequest:
     has_password: bool = False
     peer: str = ""
     """The peer name of the local router; empty if the router is not running."""
+    cluster_id: str = ""
+    """The cluster's ID, if the cluster has joined before and may need a new password."""
+    needs_range: bool = False
+    """Whether this is a new site, which takes the range that the inviting host offers."""
 
 
 def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
@@ -56,59 +69,134 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
     `report` is None if the router is not running. Raise `LocalError` if the arguments are invalid, incomplete, or
     contradict the report.
     """
-    given = None if ranges is None else parse_settings([f"--ipalloc-range={ranges}"], {}).ipalloc_range
-    local = next(iter(report.get("Clusters", ())), None) if report is not None else None
-    if local is not None and name not in (None, local["Name"]):
-        raise LocalError(f"this host is in the cluster {local['Name']}, not {name}; omit --name")
-    name = name if local is None else local["Name"]
+    rows = [] if report is None else report.get("Clusters", [])
+    if rows and name not in (None, rows[0]["Name"]):
+        raise LocalError(
+            f"this host is in the cluster {rows[0]['Name']}, not {name}; omit --name, or first rename the "
+            "cluster with --cluster-name"
+        )
+    name = rows[0]["Name"] if rows else name
     if name is None:
         raise LocalError("this cluster has no name yet; choose one with --name")
-    used = (
-        given
-        if report is None
-        else tuple(parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
+    cluster = Cluster(check_cluster_name(name), () if ranges is None else parse_ranges(ranges))
+    peers = parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT)
+    if report is None:
+        return JoinRequest(cluster, peers, needs_range=ranges is None)
+    if ranges is not None:
+        require_ranges(cluster.ranges, report)
+    return JoinRequest(
+        replace(cluster, ranges=cluster.ranges or _used_ranges(report)),
+        peers,
+        rows[0]["Version"] if rows else 0,
+        report["Router"]["Encryption"],
+        report["Router"]["Name"],
+        rows[0].get("ID", "") if len(rows) > 1 else "",
     )
-    if used is None:
+
+
+def parse_ranges(text: str) -> tuple[IPNetwork, ...]:
+    """Parse the value of `--ipalloc-range`; raise `LocalError` if it is invalid."""
+    return parse_settings([f"--ipalloc-range={text}"], {}).ipalloc_range
+
+
+def require_ranges(ranges: Sequence[IPNetwork], report: Report) -> None:
+    """Raise `LocalError` unless `ranges` include the ranges that the running router uses."""
+    used = _used_ranges(report)
+    if not set(ranges).issuperset(used):
         raise LocalError(
-            "the router is not running; start it, or specify the range of a new cluster with --ipalloc-range"
-        )
-    if given not in (None, used):
-        raise LocalError(
-            f"this cluster uses the range {','.join(map(str, used)) or 'none'}; to change the range, run "
+            f"this cluster uses the range {','.join(map(str, used))}; to change the range, run "
             "`weave reset` on all its hosts, which detaches their containers"
         )
-    cluster = Cluster(check_cluster_name(name), used)
-    return JoinRequest(
-        cluster,
-        parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT),
-        0 if local is None else local["Version"],
-        report is not None and report["Router"]["Encryption"],
-        "" if report is None else report["Router"]["Name"],
-    )
 
 
-def redeem(request: JoinRequest, token: str) -> JoinSettings:
-    """Redeem the invitation token: register this cluster with the inviting host, and return the network's settings.
+def _used_ranges(report: Report) -> tuple[IPNetwork, ...]:
+    return tuple(parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
 
-    If either host refuses the handshake, the token stays valid.
+
+def redeem(
+    request: JoinRequest, token: str, validate: Callable[[JoinRequest, JoinSettings], None]
+) -> tuple[JoinRequest, JoinSettings]:
+    """Redeem the invitation token, which registers this cluster; return the final request and the network's settings.
+
+    If `validate` raises `LocalError` for the inviting host's options, or if either host refuses the handshake, the
+    token stays valid.
     """
-    network = joining.fetch_settings(
-        request.hosts[0],
-        token,
-        {CLUSTER: str(request.cluster), JOIN_VERSION: request.version, JOINING_PEER: request.peer},
-        _require_cluster,
-    )
+    for attempts_left in reversed(range(RANGE_ATTEMPTS)):
+        if request.needs_range:
+            request = replace(
+                request, cluster=replace(request.cluster, ranges=_offered_ranges(request.hosts[0], token))
+            )
+        try:
+            network = _fetch_settings(request, token, validate)
+            break
+        except LocalError as exc:
+            is_conflict = (
+                isinstance(exc.__cause__, HandshakeRefused) and exc.__cause__.reason is Reason.CLUSTER_CONFLICT
+            )
+            if not (request.needs_range and is_conflict and attempts_left):
+                raise
     if request.has_password and not network.password:
         raise LocalError(
             f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
             f"encryption; set a password there, run `weave cluster leave {request.cluster.name}` there, "
             "and join again"
         )
-    return network
+    validate(request, network)
+    return request, network
 
 
-def _require_cluster(hello: Hello) -> Reason | None:
-    return None if CLUSTER in hello.features else Reason.NO_CLUSTER
+def _fetch_settings(
+    request: JoinRequest, token: str, validate: Callable[[JoinRequest, JoinSettings], None]
+) -> JoinSettings:
+    def check(hello: Hello) -> Reason | None:
+        if CLUSTER not in hello.features:
+            return Reason.NO_CLUSTER
+        return joining.checking_preview(lambda preview: validate(request, preview))(hello)
+
+    features: dict[str, Plain] = {
+        CLUSTER: str(request.cluster),
+        JOIN_VERSION: request.version,
+        JOINING_PEER: request.peer,
+    }
+    if request.cluster_id:
+        features[CLUSTER_ID] = request.cluster_id
+    return joining.fetch_settings(request.hosts[0], token, features, check)
+
+
+def _offered_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
+    """Return the free ranges in the inviting host's hello. The handshake is cancelled, so the token stays valid."""
+    offer = joining.fetch_hello(host, token).features.get(FREE_RANGES)
+    if not isinstance(offer, str):
+        raise LocalError(
+            f"{host} offers no range: it has no open invitation, or runs an earlier release; run `weave cluster "
+            "invite` there again, or specify the range with --ipalloc-range"
+        )
+    if not offer:
+        raise LocalError(f"the --network-range of {host} has no free range; enlarge it in all clusters")
+    return parse_ranges(offer)
+
+
+def check_options(request: JoinRequest, network: JoinSettings) -> None:
+    """Raise `LocalError` if a router that is not a systemd service would refuse the options of the joined cluster."""
+    options = {"--ipalloc-range": ranges_text(request.cluster), **cluster_options(request, network)}
+    validation.check_host_networks(
+        parse_settings([f"{name}={value}" for name, value in options.items()], {}),
+        is_new_range=not request.peer,
+        is_new_network=not request.version,
+    )
+
+
+def ranges_text(cluster: Cluster) -> str:
+    """Return a cluster's ranges as the value of `--ipalloc-range`."""
+    return ",".join(map(str, cluster.ranges)) or "none"
+
+
+def inviter_to_readmit(report: Report, network: JoinSettings) -> Cluster | None:
+    """Return the inviting cluster if the local router lists its name as having left; otherwise None."""
+    name = network.options.get("--cluster-name")
+    if not any(row["Name"] == name and row["State"] == LEFT and "ID" in row for row in report.get("Clusters", ())):
+        return None
+    return parse_settings([f"{option}={value}" for option, value in network.options.items()], {}).cluster
 
 
 def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, str]:

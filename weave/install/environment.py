@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from weave.config.options import SHARED_OPTIONS
+from weave.config.options import SHARED_OPTIONS, build_parser
 from weave.errors import LocalError
 from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
 
@@ -72,7 +72,7 @@ def _split_arguments(line: str, index: int, name: str) -> list[str]:
 
 def with_network(text: str, network: "JoinSettings") -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
-    kept = list(_without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
+    kept = list(without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
     password = [PASSWORD_OPTION] if network.password else []
     words = [*password, *kept, *(f"{name}={value}" for name, value in network.options.items())]
     return text if words == arguments_of(text, OPTIONS) else with_arguments(text, OPTIONS, words)
@@ -84,23 +84,62 @@ def with_option(text: str, argument: str) -> str:
     return text if argument in words else with_arguments(text, OPTIONS, [*words, argument])
 
 
+def with_options(text: str, options: Sequence[str]) -> str:
+    """Return the options file with `options`, each one argument. They replace the options of the same names."""
+    if not options:
+        return text
+    kept = without(arguments_of(text, OPTIONS), {option.partition("=")[0] for option in options if "=" in option})
+    return with_arguments(text, OPTIONS, [*(argument for argument in kept if argument not in options), *options])
+
+
+def split_router_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Split the arguments of `weave router` into options, each as `--name` or `--name=value`, and peers.
+
+    Raise `LocalError` for an option that the options file cannot store. On a usage error, exit with status 2.
+    """
+    parser = build_parser()
+    parser.parse_intermixed_args(arguments)
+    flags = {name for action in parser._actions if action.nargs == 0 for name in action.option_strings}
+    options: list[str] = []
+    peers: list[str] = []
+    rest = iter(arguments)
+    for argument in rest:
+        if not argument.startswith("--"):
+            peers.append(argument)
+        else:
+            options.append(argument if "=" in argument or argument in flags else f"{argument}={next(rest, '')}")
+    for name, _, value in (option.partition("=") for option in options):
+        if name == "--password":
+            raise LocalError(f"all users can read {ENVIRONMENT}; write the password to {PASSWORD} instead")
+        if name == "--wipe":
+            raise LocalError("the service cannot run with --wipe; to remove the router's state, run `weave reset`")
+        if re.search(r"[\s$]", value) or _SPECIAL.search(value):
+            raise LocalError(f"cannot store {name} in {ENVIRONMENT}: use a value without spaces, quotes, `\\` or `$`")
+    return options, peers
+
+
 def option_values(text: str, names: Container[str]) -> dict[str, str]:
-    """Return the values that the options file sets for the router options in `names`.
+    """Return the values that the options file sets for the router options in `names`."""
+    return values_in(arguments_of(text, OPTIONS), names)
+
+
+def values_in(arguments: Iterable[str], names: Container[str]) -> dict[str, str]:
+    """Return the values of the router options in `names`.
 
     Repeating a list option extends the list. For any other option, the last value wins.
     """
     values: dict[str, list[str]] = {}
-    words = iter(arguments_of(text, OPTIONS))
-    for word in words:
-        name, has_value, value = word.partition("=")
+    rest = iter(arguments)
+    for argument in rest:
+        name, has_value, value = argument.partition("=")
         if name in names:
-            values.setdefault(name, []).append(value if has_value else next(words, ""))
+            values.setdefault(name, []).append(value if has_value else next(rest, ""))
     return {
-        name: ",".join(dict.fromkeys(values)) if name in LIST_OPTIONS else values[-1] for name, values in values.items()
+        name: ",".join(dict.fromkeys(texts)) if name in LIST_OPTIONS else texts[-1] for name, texts in values.items()
     }
 
 
-def _without(arguments: Iterable[str], names: Container[str]) -> Iterator[str]:
+def without(arguments: Iterable[str], names: Container[str]) -> Iterator[str]:
     """Yield the arguments, omitting the given options in both forms: `--name=value` and `--name value`."""
     rest = iter(arguments)
     for word in rest:
@@ -128,7 +167,7 @@ def _user_settings(text: str) -> tuple[list[str], list[str]]:
     try:
         options = [
             word
-            for word in _without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
+            for word in without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
             if word != PREVIOUS_PASSWORD_OPTION
         ]
     except LocalError:

@@ -61,15 +61,16 @@ def install(
     network: "JoinSettings | None" = None,
     *,
     keep_peers: bool = True,
+    router_options: Sequence[str] = (),
 ) -> Iterator[str]:
     """Install the files of weave's systemd service under the directory `root`; yield a status line for each file.
 
     `network` has the settings of the network that the host joins. If `peers` are given without `network`, no password
     is generated, because it would not match the peers' password. If `keep_peers` is false, `peers` replace the
-    configured peers instead of being added to them.
+    configured peers instead of being added to them. `router_options` replace the options of the same names.
     """
     with _translating_os_errors("write"):
-        options = _changed_options(root, peers, network, keep_peers=keep_peers)  # first, because it may raise an error
+        options = _changed_options(root, peers, network, router_options, keep_peers=keep_peers)  # first: it may fail
         _under_root(root, POLICY).mkdir(mode=0o755, parents=True, exist_ok=True)
         if keep_peers and (previous := _replaced_cluster_password(root, network)):
             _replace(_under_root(root, PREVIOUS_PASSWORD), password_text(previous), 0o600)
@@ -124,9 +125,12 @@ def lacks_password(root: Path) -> bool:
     return environment.PASSWORD_OPTION in router_arguments(root) and not _under_root(root, PASSWORD).exists()
 
 
-def check_options(root: Path, peers: Sequence[str]) -> None:
-    """Raise `LocalError` if the options file cannot be edited. Call this before redeeming a one-time invitation."""
-    environment.with_arguments(environment.with_peers(_options(root), peers), environment.OPTIONS, ())
+def planned_arguments(
+    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str]
+) -> list[str]:
+    """Return the router's options and new peers after `install`; raise `LocalError` if the file cannot be edited."""
+    text = _changed_options(root, peers, network, options, keep_peers=True)
+    return [*environment.arguments_of(text, environment.OPTIONS), *peers]
 
 
 def start() -> None:
@@ -191,10 +195,13 @@ def _options(root: Path) -> str:
     return path.read_text(encoding="utf-8") if path.exists() else _source("weave.env")
 
 
-def _changed_options(root: Path, peers: Sequence[str], network: "JoinSettings | None", *, keep_peers: bool) -> str:
+def _changed_options(
+    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str], *, keep_peers: bool
+) -> str:
     text = _options(root) if keep_peers else environment.with_arguments(_options(root), environment.PEERS, ())
     if peers:
         text = environment.with_peers(text, peers)
+    text = environment.with_options(text, options)
     return text if network is None else environment.with_network(text, network)
 
 

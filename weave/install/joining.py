@@ -21,16 +21,25 @@ from weave.mesh.handshake.hello import MAX_NICKNAME_CHARACTERS
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.identity import SEED_BYTES, Identity
-from weave.mesh.invitations import JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
+from weave.mesh.invitations import JOIN_PREVIEW, JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
 from weave.mesh.link import LinkClosed, run_handshake
 from weave.mesh.sockets import connect
 from weave.wire import Plain
 
-__all__ = ["JOINING_PEER", "check_host", "fetch_settings", "find_token"]
+__all__ = [
+    "JOINING_PEER",
+    "JoinSettings",
+    "check_host",
+    "checking_preview",
+    "fetch_hello",
+    "fetch_settings",
+    "find_token",
+]
 
 RESPONSE_TIMEOUT_S = 10.0
 _UNKNOWN_TOKEN = frozenset({Reason.WRONG_PASSWORD, Reason.PASSWORD_MISSING_HERE, Reason.PASSWORD_MISSING_THERE})
 Check = Callable[[Hello], Reason | None]
+"""Inspects the inviting router before the token is used. It may return a refusal, or raise `LocalError`."""
 
 
 def check_host(host: str) -> None:
@@ -49,14 +58,49 @@ def fetch_settings(
     return trio.run(_fetch, host, token, features, check)
 
 
+def fetch_hello(host: str, token: str) -> Hello:
+    """Return the hello of the router at `host`, without using the token; raise `LocalError` if the router is down."""
+    hellos: list[Hello] = []
+
+    def cancel(hello: Hello) -> Reason:
+        hellos.append(hello)
+        return Reason.JOIN_CANCELLED
+
+    try:
+        fetch_settings(host, token, check=cancel)
+    except LocalError:
+        if not hellos:
+            raise
+    return hellos[0]
+
+
+def checking_preview(validate: Callable[[JoinSettings], None]) -> Check:
+    """Return a check that validates the options in the inviting router's hello. Earlier releases send no options."""
+
+    def check(hello: Hello) -> None:
+        if isinstance(preview := hello.features.get(JOIN_PREVIEW), bytes):
+            validate(JoinSettings.decode(preview))
+
+    return check
+
+
 async def _fetch(
     host: str, token: str, features: Mapping[str, Plain] | None = None, check: Check | None = None
 ) -> JoinSettings:
     invite = "weave cluster invite" if JOIN_VERSION in (features or {}) else "weave invite"
     key = dial_key(host, DEFAULT_CONTROL_PORT)
+    errors: list[LocalError] = []
+
+    def authorize(hello: Hello) -> Reason | None:
+        try:
+            return None if check is None else check(hello)
+        except LocalError as exc:  # raised below, once the inviting router has received the refusal
+            errors.append(exc)
+            return Reason.JOIN_CANCELLED
+
     try:
         async with await connect(key) as stream:
-            established = await run_handshake(stream, _handshake(token, features or {}, check))
+            established = await run_handshake(stream, _handshake(token, features or {}, authorize))
             message = await _receive(stream, established)
             own = host_of(join_host_port(*stream.socket.getsockname()[:2]))
         settings = JoinSettings.decode(message)
@@ -66,6 +110,8 @@ async def _fetch(
             inviter=established.hello.identity.name,
         )
     except HandshakeRefused as exc:
+        if errors:
+            raise errors[0] from None
         if exc.reason in _UNKNOWN_TOKEN:
             raise LocalError(
                 f"{host} does not accept this token: the token is mistyped, used or expired; run "
@@ -79,7 +125,7 @@ async def _fetch(
         ) from exc
 
 
-def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -> Handshake:
+def _handshake(token: str, features: Mapping[str, Plain], check: Check) -> Handshake:
     """Return a handshake with ephemeral keys, because the host has no identity key until its router first starts."""
     identity = Identity.from_seed(secrets.token_bytes(SEED_BYTES))
     hello = Hello(
@@ -98,7 +144,7 @@ def _handshake(token: str, features: Mapping[str, Plain], check: Check | None) -
         psks=[token_psk(token)],
         initiator=True,
         ephemeral=secrets.token_bytes(32),
-        authorize=lambda remote, _psk: check(remote) if check else None,
+        authorize=lambda remote, _psk: check(remote),
     )
 
 

@@ -267,6 +267,10 @@ class MeshCore(MeshStatus):
         self._is_planning_due = True
         return self._finish()
 
+    def retain(self, peers: frozenset[PeerName]) -> None:
+        """Set the unreachable peers that are known to be alive, so that their gossip entries do not expire."""
+        self._membership.retain(peers)
+
     def evict(self, is_kept: Callable[[PeerName, bytes], bool], reason: str, now: float) -> list[Effect]:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._now = now

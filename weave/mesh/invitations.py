@@ -35,6 +35,9 @@ MAX_JOIN_PEERS = 8
 JOINING_PEER = "joining_peer"
 """The hello key for the peer name of the joining host's running router. The join handshake itself uses a temporary
 identity. The name is not authenticated; it lets the inviting router refuse a revoked host before the token is used."""
+JOIN_PREVIEW = "join_preview"
+"""The hello key with which a router that has an open invitation sends `JoinSettings` with only the address options.
+The joining host validates these options before it uses the token."""
 _CONTEXT = b"weave invitation 1\0"
 _TOKEN = re.compile(r"(?<![a-z0-9])[a-z2-7]{32}(?![a-z0-9])", re.IGNORECASE)
 _PEER = re.compile(r"[0-9A-Za-z.:_\[\]-]{1,260}")

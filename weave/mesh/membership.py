@@ -53,6 +53,7 @@ class MeshMembership:
         self._excluded: frozenset[PeerName] = frozenset()
         """The departed peers whose entries are neither hashed nor offered."""
         self._unreachable = UnreachablePeers()
+        self._retained: frozenset[PeerName] = frozenset()
         self._graph_done_at = self._links_done_at = self._discovery_done_at = -inf
 
     def deadline(self) -> float:
@@ -118,10 +119,15 @@ class MeshMembership:
         self._discovery_done_at = now
         return self._network.addresses(self._gossip.root_of(topology.CHANNEL))
 
+    def retain(self, names: frozenset[PeerName]) -> None:
+        """Set the peers that are not forgotten although they are unreachable."""
+        self._retained = names
+
     def forget_unreachable(self, now: float) -> None:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
         self.forget_due = now + limits.FORGET_CHECK_S
         self._unreachable.add(self._gossip.forgettable() - self._network.reachable, now)
+        self._unreachable.remove(self._retained)
         self.collect_departed(now)
         self.forget(self._unreachable.pop_expired(now, self._gossip.retired()), now)
 

@@ -333,7 +333,8 @@ class MeshService:
                 and self.invitations.refused(trio.current_time())
             ):
                 log.warning("too many wrong tokens or passwords; all invitations are revoked")
-            if self.inter_cluster is None or not (isinstance(exc, HandshakeRefused) and exc.reason in _NOT_OWN_MESH):
+            harmless = (Reason.JOIN_CANCELLED, *(() if self.inter_cluster is None else _NOT_OWN_MESH))
+            if not (isinstance(exc, HandshakeRefused) and exc.reason in harmless):
                 self.inbound_refusals.append(InboundRefusal(address, str(exc), trio.current_time()))
 
     async def _admit(self, stream: trio.SocketStream, established: Established, token: bytes, address: str) -> None:

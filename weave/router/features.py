@@ -7,6 +7,8 @@ from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
+import trio
+
 from store import Store
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import MODE_SLEEVE, Report
@@ -34,12 +36,13 @@ from weave.features.policy_guard.controller import PolicyGuard
 from weave.features.policy_rollback.controller import PolicyChanges, journal_file
 from weave.features.services.controller import Services
 from weave.features.vip.feature import Vips
+from weave.mesh.invitations import JOIN_PREVIEW
 from weave.names import PeerName
 from weave.net import Datapath, VxlanProber, use_gateways
 from weave.net.containers.secondary_links import SecondaryLinks
 from weave.router.clusters import JoinedClusters, joined_addresses
 from weave.router.controllers import Controllers
-from weave.router.invitation import join_settings
+from weave.router.invitation import join_preview, join_settings
 from weave.router.report_rows import NameRows
 from weave.router.state import SelfState
 from weave.router.status_report import status_report
@@ -155,6 +158,7 @@ class RouterFeatures(Controllers):
     def _subscribe_features(self) -> None:
         """Subscribe to the hooks that connect features with the controllers and with other features."""
         self.mesh.join_settings.subscribe(self._join_settings)
+        self.mesh.hello_features.subscribe(self._join_preview)
         self.exposure.on_addresses.subscribe(lambda _addresses: self.isolation.changed())
         if self.record_store is not None:
             self.record_store.find_network.subscribe(self.networks.network_of)
@@ -165,6 +169,10 @@ class RouterFeatures(Controllers):
     def set_ready(self, is_ready: bool) -> None:
         """Set whether the router reports that it is ready for requests."""
         self.ready = is_ready
+
+    def _join_preview(self) -> dict[str, bytes] | None:
+        is_inviting = self.mesh.invitations.keys(trio.current_time())
+        return {JOIN_PREVIEW: join_preview(self.settings).encode()} if is_inviting else None
 
     def _join_settings(self) -> bytes:
         passwords = () if self.revocations is None else self.revocations.passwords

@@ -9,6 +9,8 @@ from weave.config.settings import Settings
 from weave.mesh.invitations import VALID_S, JoinSettings, key_id, token_psk
 from weave.mesh.views import PeerView
 
+_PREVIEWED_OPTIONS = ("--ipalloc-range", "--cluster-name", "--network-range", "--vxlan-port")
+
 
 def invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Invitation:
     """Return an invitation that contains the token and this host's address, for the new host to connect to."""
@@ -30,6 +32,12 @@ def join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSettings
         peers=tuple(addresses),
         options=shared_options(settings),
     )
+
+
+def join_preview(settings: Settings) -> JoinSettings:
+    """Return the options that a joining host validates first. Clients without a password or token can read them."""
+    options = shared_options(settings)
+    return JoinSettings("", (), {name: options[name] for name in _PREVIEWED_OPTIONS if name in options})
 
 
 def shared_options(settings: Settings) -> dict[str, str]:

@@ -1,16 +1,19 @@
 """`weave cluster`: what `join` sends and writes, and the errors of a router without a cluster name."""
 
+from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner, Result
 
-from tests.unit.api.fake import ME, FakeControl
+from tests.unit.api.fake import ME, FakeControl, report
 from tests.unit.cli.conftest import Run
 from weave.cli.app import weave
 from weave.config.settings import parse_settings
-from weave.install import files, joining
+from weave.install import clusters, files, joining
 from weave.mesh.invitations import JoinSettings, make_token
+from weave.net.host import inspection
 
 TOKEN = make_token(b"t" * 20)
 NETWORK = JoinSettings(
@@ -35,6 +38,7 @@ def hellos(monkeypatch: pytest.MonkeyPatch, socket_path: Path) -> list[object]:
         return NETWORK
 
     monkeypatch.setattr(joining, "fetch_settings", fetch)
+    monkeypatch.setattr(inspection, "host_addresses", lambda _netlink, _devices: {})
     return sent
 
 
@@ -100,3 +104,28 @@ def test_a_router_without_a_cluster_name_names_the_options(router: FakeControl, 
     done = run("cluster", command)
     assert done.exit_code == 1
     assert "start it with --cluster-name and --network-range" in done.stderr
+
+
+def test_a_new_site_takes_the_range_that_the_inviting_host_offers(
+    hellos: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hello = SimpleNamespace(features={"free_ranges": "10.49.0.0/16"})
+    monkeypatch.setattr(joining, "fetch_hello", lambda _host, _token: hello)
+    assert join("--name=east", "--root", tmp_path).exit_code == 0
+    assert files.shared_options(tmp_path)["--ipalloc-range"] == "10.49.0.0/16"
+    assert hellos == [{"cluster": "east 10.49.0.0/16", "cluster_version": 0, "joining_peer": ""}]
+
+
+def test_join_writes_nothing_if_the_lan_lies_in_the_network_range(
+    hellos: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inspection, "host_addresses", lambda _netlink, _devices: {ip_address("10.50.1.2"): "eth0"})
+    done = join("--name=east", "--ipalloc-range=10.40.0.0/13", "--save-password", tmp_path / "secret")
+    assert "--network-range 10.32.0.0/11 contains 10.50.1.2" in done.stderr
+    assert not (tmp_path / "secret").exists()
+
+
+@pytest.mark.parametrize(("state", "readmitted"), [("left", "west 10.48.0.0/13"), ("unreachable", "None")])
+def test_join_readmits_the_inviting_cluster_only_if_it_has_left(state: str, readmitted: str) -> None:
+    status = {**report(), "Clusters": [{"Name": "west", "State": state, "ID": "1"}]}
+    assert str(clusters.inviter_to_readmit(status, NETWORK)) == readmitted

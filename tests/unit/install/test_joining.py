@@ -8,9 +8,9 @@ import trio
 
 from tests.unit.mesh.loopback import address_of, make_service, running, until
 from weave.errors import LocalError
-from weave.install.joining import _fetch
+from weave.install.joining import _fetch, checking_preview
 from weave.mesh.handshake.password import OPEN_PSK
-from weave.mesh.invitations import VALID_S, JoinSettings, make_token
+from weave.mesh.invitations import JOIN_PREVIEW, VALID_S, JoinSettings, make_token
 from weave.mesh.service import MeshService
 
 TOKEN, OTHER = make_token(b"t" * 20), make_token(b"o" * 20)
@@ -85,3 +85,17 @@ async def test_a_host_that_is_no_router_gets_no_token():
 def test_a_router_that_does_not_run_is_named():
     with pytest.raises(LocalError, match="connection refused; check that its router is running"):
         trio.run(_fetch, "127.0.0.1:1", TOKEN)
+
+
+async def test_options_that_the_new_host_refuses_leave_the_token_valid():
+    def refuse(preview: JoinSettings) -> None:
+        raise LocalError(f"cannot use {preview.options['--vxlan-port']}")
+
+    service = inviting()
+    service.hello_features.subscribe(lambda: {JOIN_PREVIEW: replace(SETTINGS, password="").encode()})
+    async with running(service):
+        with pytest.raises(LocalError, match=r"^cannot use 7000$"):
+            await _fetch(address_of(service), TOKEN, check=checking_preview(refuse))
+        await until(lambda: service.handshake_failures["join_cancelled"])
+        assert not service.inbound_refusals
+        assert await _fetch(address_of(service), TOKEN) == SETTINGS

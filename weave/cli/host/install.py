@@ -4,6 +4,7 @@ import os
 import shutil
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from getpass import getpass
 from itertools import islice
 from pathlib import Path
@@ -15,20 +16,28 @@ from weave.api.client import Client, Unreachable
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
+    from weave.install.joining import JoinSettings
     from weave.install.layout import Package
 
 MAX_LINES = 100
 MAX_LINE = 4096
+RELAY_OPTIONS = {"--ipalloc-range": "none", "--cluster-name": "hub", "--network-range": "10.32.0.0/11"}
 
 
-@click.command(epilog="Example: weave install && systemctl enable --now weave   (then: weave install --join HOST)")
-@click.argument("peers", nargs=-1, metavar="[PEER]...")
+@click.command(
+    epilog="Example: weave install && systemctl enable --now weave   (then: weave install --join HOST)",
+    context_settings={"ignore_unknown_options": True},
+)
+@click.argument("arguments", nargs=-1, metavar="[ROUTER OPTION]... [PEER]...")
 @click.option(
     "--join",
     "host",
     metavar="HOST",
     help="Join the network of HOST, and start the service. First run "
     "`weave invite` on HOST. Enter its token at the prompt, or pipe it to this command.",
+)
+@click.option(
+    "--relay", is_flag=True, help="Install and start a relay, which sites behind NAT join with `weave cluster join`."
 )
 @click.option("--undo", is_flag=True, help="Stop the service, and remove the installed files that you have not edited.")
 @click.option(
@@ -38,32 +47,58 @@ MAX_LINE = 4096
     metavar="DIR",
     help="Install below DIR, to build a machine image (/).",
 )
-def install(peers: Sequence[str], host: str | None, undo: bool, root: Path) -> None:
-    """Write the systemd units, options and password of the router. The service starts only with --join.
+def install(arguments: Sequence[str], host: str | None, relay: bool, undo: bool, root: Path) -> None:
+    """Write the systemd units, options and password of the router. The service starts only with --join or --relay.
 
-    PEERs are other hosts to connect to, which must have the same password. Run this command again after each upgrade of
-    weave. Your options and password are kept.
+    PEERs are other hosts to connect to, which must have the same password. `weave router --help` lists the router
+    options. Run this command again after each upgrade of weave. Your options and password are kept.
     """
+    from weave.install.environment import split_router_arguments
+
+    if undo and (arguments or relay or host is not None):
+        raise click.UsageError("--undo cannot be combined with peers, router options, --join or --relay")
+    if relay and host is not None:
+        raise click.UsageError("--relay cannot be combined with --join; a host that joins a relay becomes a relay")
+    options, peers = split_router_arguments(arguments)
     if undo:
-        if peers or host is not None:
-            raise click.UsageError("--undo cannot be combined with peers or --join")
         _undo(root)
     elif host is None:
-        _install(peers, root)
+        _install(peers, [*_relay_options(root, options), *options] if relay else options, root, is_relay=relay)
     else:
-        _join(host, peers, root)
+        _join(host, peers, options, root)
 
 
-def _install(peers: Sequence[str], root: Path) -> None:
+def _relay_options(root: Path, options: Sequence[str]) -> list[str]:
+    """Return the default options of a relay, except those that the command line or the options file sets."""
     from weave.install import files
+
+    explicit = {*files.shared_options(root), *(option.partition("=")[0] for option in options)}
+    return [f"{name}={value}" for name, value in RELAY_OPTIONS.items() if name not in explicit]
+
+
+def _check_range_is_kept(options: Sequence[str], root: Path) -> None:
+    """Raise `LocalError` if `options` replace a range from which the running router allocates addresses."""
+    from weave.install import clusters, environment
+
+    ranges = environment.values_in(options, ("--ipalloc-range",)).get("--ipalloc-range")
+    if ranges is None or root != Path("/"):
+        return
+    with suppress(Unreachable):
+        clusters.require_ranges(clusters.parse_ranges(ranges), Client().report())
+
+
+def _install(peers: Sequence[str], options: Sequence[str], root: Path, *, is_relay: bool) -> None:
+    from weave.install import files, validation
     from weave.install.layout import next_steps, start_command
 
     package = files.installed_package()
     check_peers(peers)
     if root == Path("/"):
         files.check_host(package)
-    done = list(files.install(package, root, peers))
-    click.echo("\n".join(done))
+    if options:
+        validation.check_service(root, peers, None, options)
+        _check_range_is_kept(options, root)
+    click.echo("\n".join(files.install(package, root, peers, router_options=options)))
     if root == Path("/") and shutil.which("haproxy") is None:
         click.echo("policies with HTTP rules need haproxy, which is not installed (Debian: apt install haproxy)")
     if files.lacks_password(root):
@@ -75,8 +110,17 @@ def _install(peers: Sequence[str], root: Path) -> None:
     if peers and root == Path("/"):
         _connect_running_router(peers)
     program = _command_name(package, root)
-    start = start_command(files.router_arguments(root), root, has_systemd=files.has_systemd(root), program=program)
-    _print_next_steps(next_steps(peers, start=start, program=program))
+    command = start_command(files.router_arguments(root), root, has_systemd=files.has_systemd(root), program=program)
+    if not is_relay:
+        _print_next_steps(next_steps(peers, start=command, program=program))
+        return
+    steps = [f"For each site, run `{program} cluster invite` here; it prints the command for the site's first host."]
+    if files.has_systemd(root):
+        files.start()
+        click.echo("started the service weave; allow TCP and UDP to its port, 6783 by default")
+    else:
+        steps.insert(0, f"Start it: {command}")
+    _print_next_steps(steps)
 
 
 def _command_name(package: "Package", root: Path) -> str:
@@ -94,28 +138,33 @@ def _connect_running_router(peers: Sequence[str]) -> None:
     click.echo(f"the running router is connecting to {', '.join(peers)}")
 
 
-def _join(host: str, peers: Sequence[str], root: Path) -> None:
-    from weave.install import files, joining
+def _join(host: str, peers: Sequence[str], options: Sequence[str], root: Path) -> None:
+    from weave.config.options import SHARED_OPTIONS
+    from weave.install import environment, files, joining, validation
     from weave.install.layout import start_command
     from weave.install.membership import find_membership
 
     all_peers = [host, *peers]
     check_peers(all_peers)
     package = files.installed_package()
-    files.check_options(root, all_peers)
+    if shared := environment.values_in(options, (*SHARED_OPTIONS, "--password-file")):
+        raise click.UsageError(f"--join takes {min(shared)} from {host}; omit that option")
+    validation.check_syntax(root, all_peers, None, options)
+
+    def check(network: "JoinSettings") -> None:
+        validation.check_service(root, [*all_peers, *network.peers], network, options)
+
     if root == Path("/"):
         files.check_host(package)
     membership = find_membership(Client() if root == Path("/") else None, files.database(root))
-    network = joining.fetch_settings(
-        host, read_token(host), {joining.JOINING_PEER: "" if membership is None else membership.local_peer}
-    )
+    features = {joining.JOINING_PEER: "" if membership is None else membership.local_peer}
+    network = joining.fetch_settings(host, read_token(host), features, joining.checking_preview(check))
     if membership is not None:
         membership.require_peer(network.inviter, host)
-    click.echo(
-        "\n".join(
-            files.install(package, root, [*all_peers, *network.peers], network, keep_peers=membership is not None)
-        )
-    )
+    check(network)
+    all_peers += network.peers
+    lines = files.install(package, root, all_peers, network, keep_peers=membership is not None, router_options=options)
+    click.echo("\n".join(lines))
     if not network.password:
         click.echo(
             f"weave: the network of {host} has no password: any machine that can connect to a host can join", err=True

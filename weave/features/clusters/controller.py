@@ -20,7 +20,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.legacy_text import read_errors
 from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
-from weave.clusters import CLUSTER, CLUSTER_ID, JOIN_VERSION, Cluster
+from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import endpoint_report
@@ -166,6 +166,7 @@ class Clusters:
         inter = self._inter_cluster
         features = {CLUSTER: str(self.state.local)}
         mesh.hello_features.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_id})
+        mesh.hello_features.subscribe(self._offer_range)
         mesh.on_invited.subscribe(self._admit)
         mesh.on_published.subscribe(self.exporter.channel_changed)
         mesh.on_connections_changed.subscribe(self._reconciler.trigger)
@@ -298,6 +299,10 @@ class Clusters:
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
+    def _offer_range(self) -> dict[str, str] | None:
+        is_inviting = self._host.mesh.invitations.keys(trio.current_time())
+        return {FREE_RANGES: self.state.free_ranges()} if is_inviting else None
+
     def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
         if peer.is_inter_cluster_responder:
             return self.state.check_responder(cluster_in(peer.hello.features), cluster_id_in(peer.hello.features))
@@ -357,6 +362,7 @@ class Clusters:
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._host.linked.set_joined(frozenset(peers))
         self._host.linked.set_tunnelled(self._tunnelled_peers())
+        self._inter_cluster.core.retain(self._host.linked.tunnelled)
         self._importer.set_peers(peers, self._inter_cluster.core.reachable() | self._host.linked.tunnelled)
         self._update_known_hosts(peers)
         self.on_members_changed()

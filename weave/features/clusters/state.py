@@ -13,10 +13,11 @@ then joins only one of the two, preferring one with known hosts, then one that i
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from weave.addresses import IPNetwork, is_within
+from weave.addresses import IPNetwork, ip_network, is_within
 from weave.api import clusters as api
 from weave.api.clusters import ClusterReport
-from weave.clusters import Cluster, free_range
+from weave.clusters import Cluster, free_range, site_range
+from weave.config.options import DEFAULT_RANGE
 from weave.controllers.lww import LwwMap
 from weave.features.clusters.gossip import Registration, derive_id
 from weave.mesh.handshake.reasons import Reason, Refusal
@@ -214,6 +215,12 @@ class ClusterState:
                 f"or run `weave cluster leave {remote.name}` on the inviting host"
             )
         return self._conflict(remote, others)
+
+    def free_ranges(self) -> str:
+        """Return the `--ipalloc-range` for a new site; empty if `--network-range` is full."""
+        taken = [range_ for cluster in (self.local, *self.registered()) for range_ in cluster.ranges]
+        ranges = [site_range(network, taken, ip_network(DEFAULT_RANGE)) for network in self.network_ranges]
+        return "" if None in ranges else ",".join(map(str, ranges))
 
     def _conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
         """Return why `cluster` conflicts with the local cluster, `others` or `--network-range`; None if it does not."""

@@ -67,6 +67,7 @@ class Reason(Enum):
         ),
         True,
     )
+    JOIN_CANCELLED = 24, "the joining host has cancelled its request; its token stays valid", True
 
     def __init__(self, code: int, sentence: str, retry: bool) -> None:
         self.code = code

@@ -44,7 +44,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     """Have a router that knows one token; return who was asked, with which."""
     asked: list[tuple[str, str]] = []
 
-    def ask(host: str, token: str, _features: object) -> JoinSettings:
+    def ask(host: str, token: str, _features: object, _check: object) -> JoinSettings:
         asked.append((host, token))
         if token != TOKEN:
             raise LocalError("unknown token")
@@ -164,3 +164,38 @@ def test_a_host_that_left_its_network_forgets_the_old_peers(asked: list[tuple[st
     join(tmp_path, TOKEN, "--join", "old")
     join(tmp_path, TOKEN, "--join", " new ")
     assert files.router_arguments(tmp_path)[1:] == ["new", "192.0.2.9"]
+
+
+def test_router_options_are_stored_and_replace_those_of_the_same_name(tmp_path: Path) -> None:
+    assert join(tmp_path, "", "--ipalloc-range", "10.48.0.0/16", "--mtu=1400", "--no-flows").exit_code == 0
+    assert join(tmp_path, "", "--no-flows", "h2", "--mtu", "1300").exit_code == 0
+    assert files.router_arguments(tmp_path)[1:] == ["--ipalloc-range=10.48.0.0/16", "--no-flows", "--mtu=1300", "h2"]
+
+
+def test_a_relay_has_default_options_that_a_second_run_does_not_restore(tmp_path: Path) -> None:
+    assert "weave cluster invite" in join(tmp_path, "", "--relay", "--network-range=10.64.0.0/11").stdout
+    join(tmp_path, "", "--relay")
+    assert files.shared_options(tmp_path) == {
+        "--ipalloc-range": "none",
+        "--cluster-name": "hub",
+        "--network-range": "10.64.0.0/11",
+    }
+
+
+@pytest.mark.parametrize(
+    ("arguments", "complaint"),
+    [
+        (["--cluster-name=west"], "--cluster-name needs a --network-range"),
+        (["--mtu=7", "--join", "h1"], "--mtu 7 should be from"),
+        (["--ipalloc-range=10.48.0.0/16", "--join", "h1"], "--join takes --ipalloc-range from h1"),
+        (["--password", "secret"], "write the password to /etc/weave/password"),
+        (["--nickname", "my host"], "use a value without spaces"),
+        (["--unknown"], "unrecognized arguments: --unknown"),
+        (["--wipe"], "cannot run with --wipe"),
+    ],
+)
+def test_invalid_router_options_use_no_token_and_write_no_file(
+    arguments: list[str], complaint: str, asked: list[tuple[str, str]], tmp_path: Path
+) -> None:
+    done = join(tmp_path, TOKEN, *arguments)
+    assert (done.exit_code > 0, complaint in done.stderr, asked, list(tmp_path.iterdir())) == (True, True, [], [])

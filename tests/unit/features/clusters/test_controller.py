@@ -38,6 +38,7 @@ from weave.mesh.core import MeshCore
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.invitations import JoinSettings, make_token
+from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint, ForeignRoute
 from weave.router.report import cluster_connections
@@ -380,6 +381,8 @@ async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answ
             e1.run_container("db", "10.40.0.1")
             await until(lambda: w1.record_store.addresses("db.east"))
         await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnelled)
+        w1.inter.core._membership.forget_unreachable(trio.current_time() + 2 * FORGET_AFTER_S)
+        assert e1.me in w1.inter.core.nicknames()
         assert w1.record_store.addresses("db.east") == [ip_address("10.40.0.1")]
         w1.tunnels.clear()
         w1.clusters.tunnels_changed()

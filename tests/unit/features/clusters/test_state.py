@@ -176,3 +176,10 @@ def test_a_joined_cluster_may_redeem_another_token_with_its_id() -> None:
 
 def test_a_cluster_without_a_data_path_is_not_listed_as_connected_alone() -> None:
     assert "connected (no data path to 1 of 1)" in render_clusters(west(EAST).reports({H1, H2}, {H2}))
+
+
+def test_a_new_site_is_offered_a_small_range_outside_the_default_range_while_there_is_one() -> None:
+    state = ClusterState(Cluster("hub"), [ip_network("10.32.0.0/11"), ip_network("fd00:32::/48")])
+    assert state.free_ranges() == "10.48.0.0/16,fd00:32::/64"
+    south = decode_cluster("south 10.48.0.0/12")
+    assert (west(south).free_ranges(), west(south, EAST).free_ranges()) == ("10.40.0.0/16", "")

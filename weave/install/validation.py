@@ -1,0 +1,69 @@
+"""Validate router options as the router will, before a command redeems a token or writes a file."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from weave.addresses import host_of
+from weave.config.options import DEFAULT_RANGE
+from weave.config.settings import PLACEHOLDER_PEER, Settings, parse_settings
+from weave.install import environment, files
+from weave.net.host import inspection
+from weave.net.model import DatapathConfig
+from weave.netlink.connection import Netlink
+from weave.router import first_start
+
+if TYPE_CHECKING:
+    from weave.mesh.invitations import JoinSettings
+
+_FILE_OPTIONS = ("--password-file", "--accept-password-file", "--ui-token-file", "--bgp")
+"""The options that name files. The files of a machine image are not at these paths."""
+_PLACEHOLDER_PASSWORD = {"WEAVE_PASSWORD": "placeholder"}
+"""Replaces the password file that the command has not written yet."""
+
+
+def check_syntax(root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str]) -> Settings:
+    """Return the router's settings after `files.install` with these arguments; raise `LocalError` if invalid."""
+    arguments = files.planned_arguments(root, peers, network, options)
+    if root != Path("/"):
+        arguments = list(environment.without(arguments, _FILE_OPTIONS))
+    unwritten = (environment.PASSWORD_OPTION, environment.PREVIOUS_PASSWORD_OPTION)
+    return parse_settings([argument for argument in arguments if argument not in unwritten], _PLACEHOLDER_PASSWORD)
+
+
+def check_service(
+    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str] = ()
+) -> None:
+    """Raise `LocalError` if the router would refuse to start after `files.install` with these arguments."""
+    settings = check_syntax(root, peers, network, options)
+    if root != Path("/"):
+        return
+    before = files.shared_options(root)
+    has_state = files.database(root).exists()
+    ranges = ",".join(map(str, settings.ipalloc_range))
+    check_host_networks(
+        settings,
+        is_new_range=not has_state or before.get("--ipalloc-range", DEFAULT_RANGE) != ranges,
+        is_new_network=not has_state or "--cluster-name" not in before,
+    )
+
+
+def check_host_networks(settings: Settings, *, is_new_range: bool, is_new_network: bool) -> None:
+    """Raise `LocalError` if a range that the router uses for the first time overlaps a network of this host."""
+    devices = DatapathConfig(PLACEHOLDER_PEER, bridge=settings.bridge, port=settings.vxlan_port).devices
+    with Netlink() as netlink:
+        addresses = inspection.host_addresses(netlink, devices)
+        if is_new_range:
+            if not settings.range_is_chosen:
+                first_start.refuse_routed(
+                    settings.ipalloc_range, lambda range_: inspection.routes_into(netlink, range_, settings.bridge)
+                )
+            peers = {peer: frozenset([address]) for peer in settings.peers if (address := host_of(peer)) is not None}
+            first_start.refuse_taken(settings.ipalloc_range, addresses, peers)
+    if is_new_network:
+        outside_cluster = {
+            address: device
+            for address, device in addresses.items()
+            if not any(address in range_ for range_ in settings.ipalloc_range)
+        }
+        first_start.refuse_network_range(settings.network_range, outside_cluster)
