@@ -81,8 +81,11 @@ def test_rolling_upgrade_from_the_last_release_and_back(tmp_path: Path) -> None:
                 assert ("Code" in net.report(host)["IPAM"]) == (source != release)
                 net.connected(*HOSTS)
                 addresses.append(net.container(host, f"c{len(addresses)}"))
-                net.agreed(*HOSTS)
-                assert all(net.reaches("web-h1", address) for address in addresses[1:])
+                net.until(
+                    lambda: [net.reaches("web-h1", address) for address in addresses[1:]],
+                    all,
+                    "web-h1 does not reach every container",
+                )
                 assert "shop" in net.weave(host, "service", "ls")
         assert len(set(addresses)) == len(addresses)
         assert [own_name(net.report(host)) for host in HOSTS] == names
