@@ -1,6 +1,7 @@
 """The options of the router: names, defaults and help. `weave.config.settings` checks their values."""
 
 import argparse
+import sys
 from typing import NoReturn
 
 from weave import __version__
@@ -36,6 +37,10 @@ class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print a one-line usage error that points to the list of options, and exit with status 2."""
         self.exit(2, f"{self.prog}: {message}; `{self.prog} --help` lists the options\n")
+
+    def print_help(self, _file: object = None) -> None:
+        """Print the help to standard output. Unlike argparse, raise `OSError` if the write fails."""
+        sys.stdout.write(self.format_help())
 
 
 class _ExtendList(argparse.Action):

@@ -63,6 +63,10 @@ class JoinRequest:
     """Whether this is a new site, which takes the range that the inviting host offers."""
 
 
+Validator = Callable[[JoinRequest, JoinSettings], None]
+"""Raises `LocalError` if the router would refuse the options that result from a join."""
+
+
 def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
     """Build the request to join a network from the command's arguments and the local router's status report.
 
@@ -113,28 +117,16 @@ def _used_ranges(report: Report) -> tuple[IPNetwork, ...]:
     return tuple(parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
 
 
-def redeem(
-    request: JoinRequest, token: str, validate: Callable[[JoinRequest, JoinSettings], None]
-) -> tuple[JoinRequest, JoinSettings]:
+def redeem(request: JoinRequest, token: str, validate: Validator) -> tuple[JoinRequest, JoinSettings]:
     """Redeem the invitation token, which registers this cluster; return the final request and the network's settings.
 
     If `validate` raises `LocalError` for the inviting host's options, or if either host refuses the handshake, the
     token stays valid.
     """
-    for attempts_left in reversed(range(RANGE_ATTEMPTS)):
-        if request.needs_range:
-            request = replace(
-                request, cluster=replace(request.cluster, ranges=_offered_ranges(request.hosts[0], token))
-            )
-        try:
-            network = _fetch_settings(request, token, validate)
-            break
-        except LocalError as exc:
-            is_conflict = (
-                isinstance(exc.__cause__, HandshakeRefused) and exc.__cause__.reason is Reason.CLUSTER_CONFLICT
-            )
-            if not (request.needs_range and is_conflict and attempts_left):
-                raise
+    if request.needs_range:
+        request, network = _redeem_with_free_range(request, token, validate)
+    else:
+        network = _fetch_settings(request, token, validate)
     if request.has_password and not network.password:
         raise LocalError(
             f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
@@ -145,9 +137,21 @@ def redeem(
     return request, network
 
 
-def _fetch_settings(
-    request: JoinRequest, token: str, validate: Callable[[JoinRequest, JoinSettings], None]
-) -> JoinSettings:
+def _redeem_with_free_range(
+    request: JoinRequest, token: str, validate: Validator, attempts: int = RANGE_ATTEMPTS
+) -> tuple[JoinRequest, JoinSettings]:
+    cluster = replace(request.cluster, ranges=_offered_ranges(request.hosts[0], token))
+    request = replace(request, cluster=cluster)
+    try:
+        return request, _fetch_settings(request, token, validate)
+    except LocalError as exc:
+        refusal = exc.__cause__
+        if attempts == 1 or not (isinstance(refusal, HandshakeRefused) and refusal.reason is Reason.CLUSTER_CONFLICT):
+            raise
+    return _redeem_with_free_range(request, token, validate, attempts - 1)
+
+
+def _fetch_settings(request: JoinRequest, token: str, validate: Validator) -> JoinSettings:
     def check(hello: Hello) -> Reason | None:
         if CLUSTER not in hello.features:
             return Reason.NO_CLUSTER

@@ -74,14 +74,14 @@ def with_network(text: str, network: "JoinSettings") -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
     kept = list(without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
     password = [PASSWORD_OPTION] if network.password else []
-    words = [*password, *kept, *(f"{name}={value}" for name, value in network.options.items())]
-    return text if words == arguments_of(text, OPTIONS) else with_arguments(text, OPTIONS, words)
+    arguments = [*password, *kept, *(f"{name}={value}" for name, value in network.options.items())]
+    return text if arguments == arguments_of(text, OPTIONS) else with_arguments(text, OPTIONS, arguments)
 
 
 def with_option(text: str, argument: str) -> str:
     """Return the options file with one more option, unless the file has that option already."""
-    words = arguments_of(text, OPTIONS)
-    return text if argument in words else with_arguments(text, OPTIONS, [*words, argument])
+    arguments = arguments_of(text, OPTIONS)
+    return text if argument in arguments else with_arguments(text, OPTIONS, [*arguments, argument])
 
 
 def with_options(text: str, options: Sequence[str]) -> str:
@@ -142,10 +142,10 @@ def values_in(arguments: Iterable[str], names: Container[str]) -> dict[str, str]
 def without(arguments: Iterable[str], names: Container[str]) -> Iterator[str]:
     """Yield the arguments, omitting the given options in both forms: `--name=value` and `--name value`."""
     rest = iter(arguments)
-    for word in rest:
-        name, has_value, _ = word.partition("=")
+    for argument in rest:
+        name, has_value, _ = argument.partition("=")
         if name not in names:
-            yield word
+            yield argument
         elif not has_value:
             next(rest, None)
 
@@ -166,9 +166,9 @@ def is_unedited(text: str, template: str) -> bool:
 def _user_settings(text: str) -> tuple[list[str], list[str]]:
     try:
         options = [
-            word
-            for word in without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
-            if word != PREVIOUS_PASSWORD_OPTION
+            argument
+            for argument in without(arguments_of(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
+            if argument != PREVIOUS_PASSWORD_OPTION
         ]
     except LocalError:
         options = [text]

@@ -181,8 +181,13 @@ def reset_command(package: Package, root: Path) -> str | None:
     options = environment.options_for_reset(_options(root))
     if not database(root).exists():
         return None
-    words = [f"{package.programs}/weave", "reset", "--force", *(f"{name}={value}" for name, value in options.items())]
-    return " ".join(words)
+    arguments = [
+        f"{package.programs}/weave",
+        "reset",
+        "--force",
+        *(f"{name}={value}" for name, value in options.items()),
+    ]
+    return " ".join(arguments)
 
 
 def _source(name: str) -> str:

@@ -20,7 +20,7 @@ from weave import logs
 from weave.clock import SecondsClock
 from weave.config.settings import Settings, hide_password, parse_settings
 from weave.install.requirements import check_versions
-from weave.system import process
+from weave.system import output, process
 from weave.system.resources import raise_descriptor_limit
 from weave.system.systemd import ping_watchdog
 
@@ -47,7 +47,8 @@ def _start(argv: Sequence[str]) -> None:
     if secret is not None:
         os.environ["WEAVE_PASSWORD"] = secret
         os.execv(sys.executable, [sys.executable, "-P", "-m", "weave.router", *arguments])  # noqa: S606 - re-executes this program
-    settings = parse_settings(arguments, os.environ)
+    with output.exit_on_write_error("weave router"):  # --help
+        settings = parse_settings(arguments, os.environ)
     os.environ.pop("WEAVE_PASSWORD", None)
     logs.configure(settings.log_level, settings.log_format)
     raise_descriptor_limit()

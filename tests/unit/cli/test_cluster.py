@@ -11,7 +11,9 @@ from tests.unit.api.fake import ME, FakeControl, report
 from tests.unit.cli.conftest import Run
 from weave.cli.app import weave
 from weave.config.settings import parse_settings
+from weave.errors import LocalError
 from weave.install import clusters, files, joining
+from weave.mesh.handshake.reasons import HandshakeRefused, Reason
 from weave.mesh.invitations import JoinSettings, make_token
 from weave.net.host import inspection
 
@@ -129,3 +131,17 @@ def test_join_writes_nothing_if_the_lan_lies_in_the_network_range(
 def test_join_readmits_the_inviting_cluster_only_if_it_has_left(state: str, readmitted: str) -> None:
     status = {**report(), "Clusters": [{"Name": "west", "State": state, "ID": "1"}]}
     assert str(clusters.inviter_to_readmit(status, NETWORK)) == readmitted
+
+
+def test_a_new_site_asks_again_if_another_site_has_just_taken_its_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    offers = iter(("10.48.0.0/16", "10.49.0.0/16"))
+
+    def fetch(_host: str, _token: str, features: dict[str, object], _check: object) -> JoinSettings:
+        if features["cluster"] == "east 10.48.0.0/16":
+            raise LocalError("overlaps") from HandshakeRefused(Reason.CLUSTER_CONFLICT)
+        return NETWORK
+
+    monkeypatch.setattr(joining, "fetch_hello", lambda *_: SimpleNamespace(features={"free_ranges": next(offers)}))
+    monkeypatch.setattr(joining, "fetch_settings", fetch)
+    request, _ = clusters.redeem(clusters.join_request(["hub"], "east", None, None), TOKEN, lambda *_: None)
+    assert str(request.cluster) == "east 10.49.0.0/16"

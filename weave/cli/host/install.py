@@ -28,7 +28,7 @@ RELAY_OPTIONS = {"--ipalloc-range": "none", "--cluster-name": "hub", "--network-
     epilog="Example: weave install && systemctl enable --now weave   (then: weave install --join HOST)",
     context_settings={"ignore_unknown_options": True},
 )
-@click.argument("arguments", nargs=-1, metavar="[ROUTER OPTION]... [PEER]...")
+@click.argument("peers", nargs=-1, metavar="[ROUTER OPTION]... [PEER]...")
 @click.option(
     "--join",
     "host",
@@ -47,7 +47,7 @@ RELAY_OPTIONS = {"--ipalloc-range": "none", "--cluster-name": "hub", "--network-
     metavar="DIR",
     help="Install below DIR, to build a machine image (/).",
 )
-def install(arguments: Sequence[str], host: str | None, relay: bool, undo: bool, root: Path) -> None:
+def install(peers: Sequence[str], host: str | None, relay: bool, undo: bool, root: Path) -> None:
     """Write the systemd units, options and password of the router. The service starts only with --join or --relay.
 
     PEERs are other hosts to connect to, which must have the same password. `weave router --help` lists the router
@@ -55,11 +55,11 @@ def install(arguments: Sequence[str], host: str | None, relay: bool, undo: bool,
     """
     from weave.install.environment import split_router_arguments
 
-    if undo and (arguments or relay or host is not None):
+    if undo and (peers or relay or host is not None):
         raise click.UsageError("--undo cannot be combined with peers, router options, --join or --relay")
     if relay and host is not None:
         raise click.UsageError("--relay cannot be combined with --join; a host that joins a relay becomes a relay")
-    options, peers = split_router_arguments(arguments)
+    options, peers = split_router_arguments(peers)  # click passes the options that it does not know as peers
     if undo:
         _undo(root)
     elif host is None:

@@ -101,13 +101,13 @@ class ClusterHealth:
             yield as_step(read_error(codes.CLUSTER_UNROUTED, self.unrouted[range_]))
         elif cluster == state.local:
             return
-        elif not any(peer in self.reachable for peer, each in state.peers.items() if each == cluster):
+        elif not any(peer in self.reachable for peer, member_of in state.peers.items() if member_of == cluster):
             yield as_step(read_error(codes.CLUSTER_UNREACHABLE, unreachable_text(cluster.name)))
         elif owner is None:
             yield codes.CLUSTER_ADDRESS_UNKNOWN.step(cluster=cluster.name, destination=destination)
         else:
-            for item in self._host_findings(cluster.name, [owner]):
-                yield as_step({**item, "State": BROKEN})
+            for host_finding in self._host_findings(cluster.name, [owner]):
+                yield as_step({**host_finding, "State": BROKEN})
 
     def _host_findings(self, cluster: str, hosts: Sequence[PeerName]) -> Iterator[FindingReport]:
         if down := [peer for peer in hosts if peer not in self.reachable]:
