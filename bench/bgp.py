@@ -30,13 +30,13 @@ def _options(parser: argparse.ArgumentParser) -> None:
 
 def measure(given: argparse.Namespace) -> Result:
     """Announce the routes in a new session, and then one more."""
-    from weave.features.bgp.messages import Kind, Open, encode_message, encode_open
+    from weave.features.bgp.messages import MessageType, Open, encode_message, encode_open
     from weave.features.bgp.prefixes import host_routes
-    from weave.features.bgp.session import Session, Speaker
+    from weave.features.bgp.session import Session, SessionConfig
 
     containers = [ip_address(FIRST + 2 * number) for number in range(CONTAINERS)]
-    us = Speaker(64513, 64512, IPv4Address("192.0.2.1"), {4: IPv4Address("192.0.2.1")})
-    hello = encode_open(Open(64512, 90, IPv4Address("192.0.2.9"))) + encode_message(Kind.KEEPALIVE)
+    us = SessionConfig(64513, 64512, IPv4Address("192.0.2.1"), {4: IPv4Address("192.0.2.1")})
+    hello = encode_open(Open(64512, 90, IPv4Address("192.0.2.9"))) + encode_message(MessageType.KEEPALIVE)
 
     def session(containers: Sequence["IPAddress"]) -> Session:
         made = Session(us, host_routes([], containers).networks, 0.0, is_restarting=False)

@@ -188,7 +188,10 @@ class Agent:
             return await self._echo(sock, 0)
         if probe["send"]:
             sock.send(b"x")
-        return (await self._read(sock, received, b"end\n")).partition("\n")[0]
+        greeting = (await self._read(sock, received, b"end\n")).partition("\n")[0]
+        if probe.get("consume"):  # the next probe needs another push
+            del received[len(greeting) + 1 :]
+        return greeting
 
     async def _read(self, sock: socket.socket, received: bytearray, ending: bytes) -> str:
         while not received.endswith(ending):

@@ -9,8 +9,8 @@ from weave.errors import LocalError
 
 MAX_NAMED_HOSTS = 32
 MAX_NICKNAME_CHARACTERS = 253
-IN_USE = "the address is used by"
-"""The start of the reason of a host that has detected an address conflict. The MAC of the other machine follows."""
+ADDRESS_CONFLICT = "address-conflict"
+"""The `Code` of a host that has found another machine using the VIP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +36,8 @@ class CandidateReport(TypedDict):
     """
     Reason: str
     """The reason why the host is ineligible to own the VIP, or empty."""
+    Code: NotRequired[str]
+    """The stable code of `Reason`, or empty. Older routers do not report it."""
 
 
 class VipReport(TypedDict):
@@ -52,6 +54,14 @@ class VipReport(TypedDict):
     ExcludedHosts: NotRequired[list[str]]
 
 
+class OpenConnections(TypedDict):
+    """The established TCP connections that would end if this host were switched off."""
+
+    For: str
+    """`service NAME` for the connections to local backends; `SNAT for ADDRESS` for those that this host masquerades."""
+    Count: int
+
+
 class DrainReport(TypedDict):
     """The result of `weave drain`."""
 
@@ -60,6 +70,8 @@ class DrainReport(TypedDict):
     """The VIPs that the host has released."""
     Warnings: list[str]
     """The VIPs and services that no other host can serve."""
+    Connections: NotRequired[list[OpenConnections]]
+    """The connections that still depend on the drained host. Older routers do not report them."""
 
 
 def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> OwnerPolicy:
@@ -125,8 +137,8 @@ def _why_ownerless(vip: VipReport) -> str:
     If all hosts report that the same machine already uses the address, give that reason once, with its fix.
     """
     reasons = {host["Reason"] for host in vip["Hosts"]}
-    if len(reasons) == 1 and (reason := reasons.pop()).startswith(IN_USE):
-        return f": {reason} (address conflict); remove the address from that machine, or choose another address"
+    if len(reasons) == 1 and vip["Hosts"][0].get("Code") == ADDRESS_CONFLICT:
+        return f": {reasons.pop()} (address conflict); remove the address from that machine, or choose another address"
     return f" ({host_reasons(vip)})"
 
 

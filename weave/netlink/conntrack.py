@@ -1,4 +1,4 @@
-"""List, update and delete conntrack entries, and destroy the sockets of NATed connections. No I/O.
+"""List, create, update and delete conntrack entries, and destroy the sockets of NATed connections. No I/O.
 
 A client's socket has only the address before DNAT; conntrack also has the backend. So conntrack identifies the sockets
 that belong to a removed backend, and SOCK_DESTROY closes them. Their processes get an error at once, instead of waiting
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from weave.addresses import IPAddress, ip_address
 from weave.netlink.codec import Message, attribute, nested, read_attributes
-from weave.netlink.constants import AF_INET, AF_INET6
+from weave.netlink.constants import AF_INET, AF_INET6, NLM_F_CREATE, NLM_F_EXCL
 from weave.netlink.nftables import GENERIC
 
 NFNL_SUBSYS_CTNETLINK = 1
@@ -23,6 +23,12 @@ CTA_TUPLE_REPLY = 2
 CTA_STATUS = 3
 CTA_ID = 12
 CTA_STATUS_MASK = 26
+CTA_NAT_SRC = 6
+CTA_NAT_DST = 13
+CTA_NAT_V4_MINIP = 1
+CTA_NAT_PROTO = 3
+CTA_NAT_V6_MINIP = 4
+CTA_PROTONAT_PORT_MIN = 1
 CTA_TUPLE_IP = 1
 CTA_TUPLE_PROTO = 2
 CTA_TUPLE_ZONE = 3
@@ -48,6 +54,8 @@ TCP_BE_LIBERAL = 0x08
 TCP_DATA_UNACKNOWLEDGED = 0x10
 TCP_MAXACK_SET = 0x20
 IPS_SEEN_REPLY = 1 << 1
+IPS_ASSURED = 1 << 2
+IPS_CONFIRMED = 1 << 3
 IPS_DST_NAT = 1 << 5
 NETLINK_SOCK_DIAG = 4
 SOCK_DESTROY = 21
@@ -80,6 +88,21 @@ class NatEntry(NamedTuple):
     """Whether the entry is in a conntrack zone other than the default zone."""
     key: bytes = b""
     """The attributes that identify the entry. They exclude a later entry with the same tuple, as for a repeated SYN."""
+    is_assured: bool = False
+    """Whether packets have shown that the connection is in use. A full table evicts only the other entries."""
+    tcp_state: int = 0
+    timeout_s: int = 0
+    """The time until the entry expires."""
+
+    @property
+    def original_tuple(self) -> FiveTuple:
+        """Return the tuple of the client's packets before NAT."""
+        return self.client.packed, self.address.packed, self.protocol, self.client_port, self.port
+
+    @property
+    def reply_tuple(self) -> FiveTuple:
+        """Return the tuple of the server's packets before NAT is reversed."""
+        return self.server.packed, self.source.packed, self.protocol, self.server_port, self.source_port
 
     @property
     def is_dnat(self) -> bool:
@@ -131,6 +154,41 @@ def read_entry(body: bytes) -> NatEntry | None:
         has_seen_reply=bool(status & IPS_SEEN_REPLY),
         has_zone=CTA_ZONE in attributes or CTA_TUPLE_ZONE in original,
         key=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
+        is_assured=bool(status & IPS_ASSURED),
+        tcp_state=_read_tcp_state(attributes),
+        timeout_s=int.from_bytes(attributes.get(CTA_TIMEOUT, b"")),
+    )
+
+
+def create_entry(entry: NatEntry, timeout_s: int, *, reply_zone: int = 0) -> Message:
+    """Create an entry with this NAT and TCP state; fail with EEXIST if one of its tuples is in use.
+
+    With `reply_zone`, only the replies in that conntrack zone match the entry.
+    """
+    family = AF_INET if entry.client.version == 4 else AF_INET6
+    untranslated_reply = (entry.address.packed, entry.client.packed, entry.protocol, entry.port, entry.client_port)
+    zone = attribute(CTA_TUPLE_ZONE, reply_zone.to_bytes(2)) if reply_zone else b""
+    status = IPS_CONFIRMED | (IPS_SEEN_REPLY if entry.has_seen_reply else 0)
+    attributes = [
+        nested(CTA_TUPLE_ORIG, _tuple(entry.original_tuple)),
+        nested(CTA_TUPLE_REPLY, _tuple(untranslated_reply), zone),
+        _nat(CTA_NAT_DST, entry.server, entry.server_port),
+        _nat(CTA_NAT_SRC, entry.source, entry.source_port),
+        attribute(CTA_STATUS, status.to_bytes(4)),
+        attribute(CTA_TIMEOUT, timeout_s.to_bytes(4)),
+    ]
+    if entry.protocol == IPPROTO_TCP:
+        attributes.append(_liberal_tcp(attribute(CTA_PROTOINFO_TCP_STATE, bytes([entry.tcp_state]))))
+    return Message(
+        _kind(IPCTNL_MSG_CT_NEW), NLM_F_CREATE | NLM_F_EXCL, GENERIC.pack(family, 0, 0) + b"".join(attributes)
+    )
+
+
+def _nat(kind: int, address: IPAddress, port: int) -> bytes:
+    return nested(
+        kind,
+        attribute(CTA_NAT_V4_MINIP if address.version == 4 else CTA_NAT_V6_MINIP, address.packed),
+        nested(CTA_NAT_PROTO, attribute(CTA_PROTONAT_PORT_MIN, port.to_bytes(2))),
     )
 
 
@@ -148,9 +206,12 @@ def get_entry(connection: FiveTuple) -> Message:
 
 def is_established(body: bytes) -> bool:
     """Return whether a reply to `get_entry` describes an established TCP connection."""
-    info = read_attributes(read_attributes(body, GENERIC.size).get(CTA_PROTOINFO, b""))
-    state = read_attributes(info.get(CTA_PROTOINFO_TCP, b"")).get(CTA_PROTOINFO_TCP_STATE)
-    return state == bytes([TCP_CONNTRACK_ESTABLISHED])
+    return _read_tcp_state(read_attributes(body, GENERIC.size)) == TCP_CONNTRACK_ESTABLISHED
+
+
+def _read_tcp_state(attributes: Mapping[int, bytes]) -> int:
+    info = read_attributes(attributes.get(CTA_PROTOINFO, b""))
+    return int.from_bytes(read_attributes(info.get(CTA_PROTOINFO_TCP, b"")).get(CTA_PROTOINFO_TCP_STATE, b""))
 
 
 def set_tcp_liberal(connection: FiveTuple) -> Message:
@@ -158,17 +219,18 @@ def set_tcp_liberal(connection: FiveTuple) -> Message:
 
     Also clear the entry's flags `TCP_DATA_UNACKNOWLEDGED` and `TCP_MAXACK_SET`, in both directions.
     """
+    return _for_entry(IPCTNL_MSG_CT_NEW, connection, _liberal_tcp())
+
+
+def _liberal_tcp(state: bytes = b"") -> bytes:
     flags = bytes([TCP_BE_LIBERAL, TCP_BE_LIBERAL | TCP_DATA_UNACKNOWLEDGED | TCP_MAXACK_SET])  # value and mask
-    return _for_entry(
-        IPCTNL_MSG_CT_NEW,
-        connection,
+    return nested(
+        CTA_PROTOINFO,
         nested(
-            CTA_PROTOINFO,
-            nested(
-                CTA_PROTOINFO_TCP,
-                attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags),
-                attribute(CTA_PROTOINFO_TCP_FLAGS_REPLY, flags),
-            ),
+            CTA_PROTOINFO_TCP,
+            state,
+            attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, flags),
+            attribute(CTA_PROTOINFO_TCP_FLAGS_REPLY, flags),
         ),
     )
 
@@ -179,25 +241,20 @@ def set_timeout(connection: FiveTuple, seconds: int) -> Message:
 
 
 def _for_entry(message: int, connection: FiveTuple, changes: bytes = b"") -> Message:
+    family = AF_INET if len(connection[0]) == 4 else AF_INET6
+    return Message(_kind(message), 0, GENERIC.pack(family, 0, 0) + nested(CTA_TUPLE_ORIG, _tuple(connection)) + changes)
+
+
+def _tuple(connection: FiveTuple) -> bytes:
     source, destination, protocol, source_port, destination_port = connection
-    family, source_kind, destination_kind = (
-        (AF_INET, CTA_IP_V4_SRC, CTA_IP_V4_DST) if len(source) == 4 else (AF_INET6, CTA_IP_V6_SRC, CTA_IP_V6_DST)
-    )
-    return Message(
-        _kind(message),
-        0,
-        GENERIC.pack(family, 0, 0)
-        + nested(
-            CTA_TUPLE_ORIG,
-            nested(CTA_TUPLE_IP, attribute(source_kind, source), attribute(destination_kind, destination)),
-            nested(
-                CTA_TUPLE_PROTO,
-                attribute(CTA_PROTO_NUM, bytes([protocol])),
-                attribute(CTA_PROTO_SRC_PORT, source_port.to_bytes(2)),
-                attribute(CTA_PROTO_DST_PORT, destination_port.to_bytes(2)),
-            ),
-        )
-        + changes,
+    source_kind = CTA_IP_V4_SRC if len(source) == 4 else CTA_IP_V6_SRC
+    destination_kind = CTA_IP_V4_DST if len(source) == 4 else CTA_IP_V6_DST
+    addresses = nested(CTA_TUPLE_IP, attribute(source_kind, source), attribute(destination_kind, destination))
+    return addresses + nested(
+        CTA_TUPLE_PROTO,
+        attribute(CTA_PROTO_NUM, bytes([protocol])),
+        attribute(CTA_PROTO_SRC_PORT, source_port.to_bytes(2)),
+        attribute(CTA_PROTO_DST_PORT, destination_port.to_bytes(2)),
     )
 
 

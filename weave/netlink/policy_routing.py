@@ -1,35 +1,86 @@
-"""Build the rtnetlink requests for policy routing by packet mark. No I/O. Source: linux/fib_rules.h."""
+"""Build the rtnetlink requests for policy routing. No I/O. Source: linux/fib_rules.h."""
 
-from weave.addresses import IPAddress
+from typing import NamedTuple
+
+from weave.addresses import IPAddress, IPNetwork, ip_address, ip_network
 from weave.netlink import codec
 from weave.netlink import constants as nl
 from weave.netlink.codec import Message
-from weave.netlink.messages import LINK, ROUTE
+from weave.netlink.messages import LINK, PROTOCOL, ROUTE
 
+_FRA_DST = 1
+_FRA_SRC = 2
 _FRA_IIFNAME = 3
 _FRA_PRIORITY = 6
 _FRA_FWMARK = 10
 _FRA_TABLE = 15
 _FRA_FWMASK = 16
+_FRA_PROTOCOL = 21
 _TO_TABLE = 1
 _IPV4_DEVCONF_SRC_VMARK = 24
 _FAMILY = {4: nl.AF_INET, 6: nl.AF_INET6}
 
 
-def _rule(version: int, priority: int, table: int) -> bytes:
+class Rule(NamedTuple):
+    """An ip rule."""
+
+    priority: int
+    destination: IPNetwork | None
+    is_weave: bool
+    """Whether `add_main_rule` has added the rule."""
+
+
+def dump_rules(version: int) -> Message:
+    """Request the ip rules of one address family."""
+    return Message(nl.RTM_GETRULE, 0, ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, 0, 0))
+
+
+def read_rule(body: bytes) -> Rule:
+    """Decode one reply to `dump_rules`."""
+    prefix_length = codec.read_header(ROUTE, body)[1]
+    attributes = codec.read_attributes(body, ROUTE.size)
+    destination = None
+    if _FRA_DST in attributes:
+        destination = ip_network((ip_address(attributes[_FRA_DST]), prefix_length), strict=False)
+    is_weave = attributes.get(_FRA_PROTOCOL) == bytes([PROTOCOL])
+    return Rule(codec.read_u32(attributes.get(_FRA_PRIORITY)), destination, is_weave)
+
+
+def _rule(version: int, priority: int, table: int, destination_bits: int = 0, source_bits: int = 0) -> bytes:
     return (
-        ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, 0, 0, _TO_TABLE, 0)
+        ROUTE.pack(_FAMILY[version], destination_bits, source_bits, 0, 0, 0, 0, _TO_TABLE, 0)
         + codec.u32(_FRA_PRIORITY, priority)
         + codec.u32(_FRA_TABLE, table)
     )
 
 
-def add_rule(version: int, priority: int, table: int, *, mark: int, mask: int, iif: str) -> Message:
-    """Add the rule `fwmark MARK/MASK iif IIF lookup TABLE`. Fail with EEXIST if the rule exists."""
+def _main_rule(priority: int, destination: IPNetwork) -> bytes:
+    return (
+        _rule(destination.version, priority, nl.RT_TABLE_MAIN, destination_bits=destination.prefixlen)
+        + codec.attribute(_FRA_DST, destination.network_address.packed)
+        + codec.u8(_FRA_PROTOCOL, PROTOCOL)
+    )
+
+
+def add_main_rule(priority: int, destination: IPNetwork) -> Message:
+    """Add the rule `to DESTINATION lookup main`."""
+    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, _main_rule(priority, destination))
+
+
+def delete_main_rule(priority: int, destination: IPNetwork) -> Message:
+    """Revert `add_main_rule`."""
+    return Message(nl.RTM_DELRULE, 0, _main_rule(priority, destination))
+
+
+def add_rule(
+    version: int, priority: int, table: int, *, mark: int, mask: int, iif: str, source: IPNetwork | None = None
+) -> Message:
+    """Add the rule `from SOURCE fwmark MARK/MASK iif IIF lookup TABLE`. Fail with EEXIST if the rule exists."""
     return Message(
         nl.RTM_NEWRULE,
         nl.NLM_F_CREATE | nl.NLM_F_EXCL,
-        _rule(version, priority, table)
+        _rule(version, priority, table, source_bits=0 if source is None else source.prefixlen)
+        + (b"" if source is None else codec.attribute(_FRA_SRC, source.network_address.packed))
         + codec.u32(_FRA_FWMARK, mark)
         + codec.u32(_FRA_FWMASK, mask)
         + codec.text(_FRA_IIFNAME, iif),

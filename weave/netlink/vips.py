@@ -117,6 +117,6 @@ def delete_route(device: int, address: IPAddress) -> Message:
     return Message(nl.RTM_DELROUTE, 0, _route(device, address))
 
 
-def dump_routes(version: int) -> Message:
-    """Request the routes that `set_route` has added."""
-    return Message(nl.RTM_GETROUTE, 0, ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, PROTOCOL, 0, 0, 0))
+def dump_routes(version: int, protocol: int = PROTOCOL) -> Message:
+    """Request the routes of one routing protocol; by default, those that `set_route` has added."""
+    return Message(nl.RTM_GETROUTE, 0, ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, protocol, 0, 0, 0))

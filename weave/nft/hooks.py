@@ -117,13 +117,15 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(PUBLISHED, "guard_loopback", -300),  # before NAT restores the loopback address in replies
         BaseChain(EGRESS, "set_zone", -300),
         BaseChain(VIP_SNAT, "set_zone", -290),  # before connection tracking
+        BaseChain(INBOUND, "set_zone", -285),
         BaseChain(DNS_PORT_REWRITE, "before_dnat_prerouting", -190, "nat"),
         BaseChain(OWN, "proxied", -150),  # after connection tracking, before NAT
-        BaseChain(UPLINKS, "mark_prerouting", -145),
         BaseChain(VIP_DNAT, "dnat_prerouting", -110, "nat"),  # before kube-proxy
         BaseChain(DNS, "prerouting", -100, "nat"),
         BaseChain(INBOUND, "dnat_prerouting", -100, "nat"),
+        BaseChain(SERVICES, "dnat_prerouting", -100, "nat"),  # only in containers
         BaseChain(PUBLISHED, "dnat_prerouting", -100, "nat"),
+        BaseChain(UPLINKS, "mark_prerouting", -90),  # after DNAT: the host's source routing must not see the VIP
         BaseChain(PROXY, "arriving", -50),  # after NAT
         BaseChain(DNS_PORT_REWRITE, "after_dnat_prerouting", 190, "nat"),  # all NAT chains run as one hook, at -100
     ),
@@ -141,6 +143,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(EGRESS, "drop_misrouted", -20),
         BaseChain(INBOUND, "filter_forward", -15),  # rejects before a firewall drops
         BaseChain(VIP_DNAT, "filter_forward", -15),
+        BaseChain(SERVICES, "filter_forward", -15),  # only in containers
         BaseChain(GUARD, "forward", -10),
         BaseChain(LINKS, "forward", -10),
         BaseChain(ROUTED_ISOLATION, "forward", -10),
@@ -179,8 +182,9 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     ),
     "ip prerouting": (
         BaseChain(RELAYS[4], "relay", -140),  # after connection tracking, before NAT
+        BaseChain(RELAYS[4], "forward_errors", -80),  # after DNAT
     ),
-    "ip6 prerouting": (BaseChain(RELAYS[6], "relay", -140),),
+    "ip6 prerouting": (BaseChain(RELAYS[6], "relay", -140), BaseChain(RELAYS[6], "forward_errors", -80)),
     # packets that a Docker container sends
     "ip output": (BaseChain(QUERIES, "queries", -300), BaseChain(REDIRECT, "queries", -100, "nat")),
     "ip postrouting": (BaseChain(REDIRECT, "source", 100, "nat"),),
@@ -198,6 +202,8 @@ INGRESS_ZONE = 0x5747
 TRANSIT_ZONE = 6784
 """Conntrack zone (br_netfilter) for frames in transit to the owner of an egress IP. It keeps these frames from matching
 NAT entries from a time when this host was the owner."""
+HANDOVER_ZONE = 6785
+"""Conntrack zone for the tuples of a masqueraded connection that must not match after a handover to another host."""
 UPLINK_MASK = 0x0F000000
 """Bits of the packet mark and the conntrack mark for the secondary uplink on which a request arrived."""
 MAY_RETRY = 0x100

@@ -1,5 +1,6 @@
 """Build the router's features on its controllers. `weave.router.components` lists their start-up order."""
 
+import os
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -19,7 +20,7 @@ from weave.dns.labels import reverse_of
 from weave.features.diagnosis.controller import LazyDiagnosis
 from weave.features.docker.isolation import NetworkIsolation
 from weave.features.docker.networks import Networks
-from weave.features.egress.controller import EGRESS_IDENT, Egress
+from weave.features.egress.controller import EGRESS_CONTAINER, Egress
 from weave.features.flow_cache.controller import FlowCache
 from weave.features.flows.collector import FlowCollector, flows_file
 from weave.features.flows.controller import Flows
@@ -112,7 +113,7 @@ class RouterFeatures(Controllers):
             remote_endpoints=self.link_manager.endpoints,
             vips=self.vips.controller,
         )
-        self.address_manager.reserve_ident(EGRESS_IDENT, "is the egress gateway; use `weave egress`")
+        self.address_manager.reserve_ident(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
         self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
         self.clusters = JoinedClusters(self, state, self.networks, self.services, self.pods)
         self.bgp = self._bgp_speaker() if settings.bgp else None
@@ -165,6 +166,7 @@ class RouterFeatures(Controllers):
             self.networks.on_changed.subscribe(self.record_store.networks_changed)
         if self.bgp is not None:
             self.vips.drain.on_changed.subscribe(self.bgp.drain)
+            self.vips.drain.update_routes.subscribe(self.bgp.update_routes)
 
     def set_ready(self, is_ready: bool) -> None:
         """Set whether the router reports that it is ready for requests."""
@@ -178,14 +180,18 @@ class RouterFeatures(Controllers):
         passwords = () if self.revocations is None else self.revocations.passwords
         return join_settings(replace(self.settings, passwords=passwords), self.mesh.core.peers()).encode()
 
-    def prepare_restart(self) -> None:
-        """Prepare to keep this host's VIPs while the router restarts.
+    def prepare_stop(self, *, is_restart: bool) -> None:
+        """Choose the VIPs and BGP routes that stay with this host while no router runs.
 
-        Do nothing if the link to any peer uses the sleeve (the userspace tunnel), unless the sleeve is a standalone
-        process. The sleeve would stop with the router's pod, and the backends on that peer would be unreachable.
+        Keep nothing if a link uses a sleeve (the userspace tunnel) that stops with the router's pod, because the
+        backends on that peer would be unreachable.
         """
-        if self.settings.sleeve_apart or all(link.mode != MODE_SLEEVE for link in self.link_manager.links):
-            self.vips.prepare_restart()
+        loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not self.settings.sleeve_apart
+        if loses_sleeve and any(link.mode == MODE_SLEEVE for link in self.link_manager.links):
+            return
+        self.vips.prepare_stop(is_restart=is_restart)
+        if is_restart and self.bgp is not None:
+            self.bgp.keep_at_shutdown()
 
     def _bgp_speaker(self) -> "BgpSpeaker":
         from weave.features.bgp.anycast import Anycast  # imported late: few hosts use BGP
@@ -201,7 +207,7 @@ class RouterFeatures(Controllers):
             host_addresses=self.datapath.addresses_by_stability,
             rng=SystemRandom(),
             ready=sources.wait_until_ready,
-            anycast=Anycast(self.mesh, self.me),
+            anycast=Anycast(self.mesh, self.me, self.vips.controller.handover.exchange),
         )
 
     def _revocations(self) -> "Revocations | None":

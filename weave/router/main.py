@@ -76,4 +76,4 @@ async def _run(settings: Settings) -> None:
 def _stop(router: "Router", number: signal.Signals) -> None:
     log.info("stopping", extra=logs.fields(signal=number.name))
     faulthandler.dump_traceback_later(SHUTDOWN_DEADLINE_S, exit=True)
-    router.stop()
+    router.stop(may_restart=number == signal.SIGTERM)

@@ -30,7 +30,9 @@ from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError
 from weave.features.flows.collector import flows_file
 from weave.features.policy_rollback.controller import journal_file, roll_back
 from weave.features.services.cleanup import clear_containers
+from weave.features.vip.lan import remove_kept_vips
 from weave.features.vip.reply_routes import remove_reply_routes
+from weave.features.vip.reverse_path import remove_reverse_path_route
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, stretch
 from weave.names import PeerName
@@ -44,7 +46,7 @@ from weave.router.control import RouterControl
 from weave.router.features import RouterFeatures
 from weave.router.host_lock import HostLock, host_lock
 from weave.router.state import SelfState, load_self
-from weave.system.systemd import READY, STOPPING, notify
+from weave.system.systemd import READY, STOPPING, is_being_stopped, notify
 
 if TYPE_CHECKING:
     from weave.net import KernelCapabilities, SecureLinks
@@ -53,8 +55,8 @@ log = logging.getLogger("weave.router")
 
 PLACEHOLDER_PEER = PeerName("02:00:00:00:00:00")
 """Placeholder peer, used when only the bridge is to be removed."""
-LEAVE_S = 2.0
-"""The deadline for the graceful shutdown of the parts, in which they notify other hosts."""
+LEAVE_S = 9.0
+"""The deadline for the graceful shutdown of the parts, in which they hand over VIPs and their connections."""
 CONTENTS = "the identity of this peer and its allocated addresses"
 
 
@@ -78,6 +80,8 @@ async def wipe(
     await wipe_links(config)
     await remove(tables(Owner.ROUTER))
     remove_reply_routes(settings.bridge)
+    remove_reverse_path_route()
+    remove_kept_vips()
     flows_file(settings.socket).unlink(missing_ok=True)
     RuntimeCopies(settings.socket).wipe()
     spool.remove(settings.socket.parent)
@@ -132,9 +136,14 @@ class Router:
         self._settings = settings
         self._stopping = trio.Event()
         self._wipe = False
+        self._may_restart = False
 
-    def stop(self, *, wipe: bool = False) -> None:
-        """Start the shutdown. With `wipe`, also remove the router's kernel state and files."""
+    def stop(self, *, wipe: bool = False, may_restart: bool = False) -> None:
+        """Start the shutdown. With `wipe`, also remove the router's kernel state and files.
+
+        With `may_restart`, this host keeps its VIPs and BGP routes, unless systemd is stopping the service for good.
+        """
+        self._may_restart = may_restart
         self._wipe = self._wipe or wipe
         self._stopping.set()
 
@@ -228,7 +237,7 @@ class Router:
                 notify(STOPPING)
                 components.set_ready(False)
                 if not self._wipe:
-                    components.prepare_restart()
+                    components.prepare_stop(is_restart=self._may_restart and not await is_being_stopped())
                 with trio.move_on_after(LEAVE_S):
                     await components.registry.leave()
                 if self._wipe and components.bgp is not None:

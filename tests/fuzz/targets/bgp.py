@@ -7,13 +7,13 @@ Allowed: `RemoteError`; memory stays within bounds.
 from ipaddress import IPv4Address, ip_address, ip_network
 
 from weave.errors import RemoteError
-from weave.features.bgp.messages import MAX_BYTES, Kind, Open, encode_message, encode_open
-from weave.features.bgp.session import Session, Speaker
+from weave.features.bgp.messages import MAX_BYTES, MessageType, Open, encode_message, encode_open
+from weave.features.bgp.session import Session, SessionConfig
 
 CONTROL_BYTES = 2
 ROUTER = Open(64512, 90, IPv4Address("192.0.2.9"), frozenset({4, 6}), can_refresh=True, restart_s=120)
-OURS = Speaker(64513, 64512, IPv4Address("192.0.2.1"), {4: ip_address("192.0.2.1"), 6: ip_address("fd00::1")})
-HELLO = encode_open(ROUTER) + encode_message(Kind.KEEPALIVE)
+OURS = SessionConfig(64513, 64512, IPv4Address("192.0.2.1"), {4: ip_address("192.0.2.1"), 6: ip_address("fd00::1")})
+HELLO = encode_open(ROUTER) + encode_message(MessageType.KEEPALIVE)
 
 
 def target(data: bytes) -> None:
@@ -35,7 +35,7 @@ def target(data: bytes) -> None:
 SEEDS: list[bytes] = [
     b"",
     b"\0\xff" + HELLO,
-    b"\1\x07" + encode_message(Kind.ROUTE_REFRESH, bytes.fromhex("00010001")) * 2,
-    b"\1\xff" + encode_message(Kind.NOTIFICATION, b"\x06\x02\x05night"),
-    b"\1\xff" + encode_message(Kind.UPDATE, bytes(4)),
+    b"\1\x07" + encode_message(MessageType.ROUTE_REFRESH, bytes.fromhex("00010001")) * 2,
+    b"\1\xff" + encode_message(MessageType.NOTIFICATION, b"\x06\x02\x05night"),
+    b"\1\xff" + encode_message(MessageType.UPDATE, bytes(4)),
 ]

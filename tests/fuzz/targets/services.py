@@ -7,8 +7,8 @@ from weave.api.services import parse_label
 from weave.controllers.lww import Versioned
 from weave.features.services.gossip import (
     Backend,
+    BackendState,
     Service,
-    State,
     decode_backends,
     decode_definition,
     decode_drain,
@@ -51,11 +51,11 @@ SEEDS: list[bytes] = [
     ),
     encode_definition(Versioned(3, None)),
     encode_drain(Versioned(1, True)),
-    encode_backends([Backend(parse_address("10.32.0.2"), State.DRAINING)]),
+    encode_backends([Backend(parse_address("10.32.0.2"), BackendState.DRAINING)]),
     encode_backends(
         [
-            Backend(parse_address("10.32.0.2"), State.UP),
-            Backend(parse_address("fd00::2"), State.DOWN, "connection refused"),
+            Backend(parse_address("10.32.0.2"), BackendState.UP),
+            Backend(parse_address("fd00::2"), BackendState.DOWN, "connection refused"),
         ]
     ),
     pack({"v": 1, "a": ["10.40.1.0/33"]}),

@@ -13,7 +13,7 @@ import trio
 
 from tests.lab.net.hosts import LAB, Place
 from weave.addresses import parse_address, parse_network
-from weave.features.balancing.content import Content
+from weave.features.balancing.frontend_table import FrontendTable
 from weave.features.balancing.host_table import read_table
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.balancing.ruleset import Assignments
@@ -81,7 +81,7 @@ def place() -> Iterator[Namespace]:
 def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -> None:
     assert place.read() is None
     trio.run(partial(load_table, place.descriptor, FULL, is_filled=not by_netlink))
-    content = Content(SERVICES, FULL)
+    content = FrontendTable(SERVICES, FULL)
     place.send(content.filling() if by_netlink else iter(()))
     assert place.read() == FULL
     place.send(content.apply({frontend: slots(3, frontend.port) for frontend in FULL if frontend.address == V4}))
@@ -90,7 +90,7 @@ def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -
 
 def test_a_service_without_backends_is_read_by_its_address_and_can_be_removed(place: Namespace) -> None:
     trio.run(load_table, place.descriptor, {Frontend(V4, "tcp", 80): Assignment()})
-    content = Content(SERVICES, place.read())
+    content = FrontendTable(SERVICES, place.read())
     assert content.frontends == {Frontend(V4, "tcp", 0): Assignment()}
     place.send(content.apply(content.replacing({})))
     assert place.read() == {}

@@ -247,7 +247,7 @@ def test_routes_survive_a_restart_of_either_side_and_are_withdrawn_with_the_host
             monitor.terminate()
             assert monitor.stdout is not None
             assert monitor.stdout.read() == "", "routes changed while a router restarted"
-        net.lab.kill("h2", signal.SIGTERM)
+        net.weave("h2", "stop")
         for address in (shop, OUTSIDE):
             rack.has_paths(address, ("h1", "h3"))
         assert rack.ask(servers["web2"]) == {f"web2 {CLIENT}"}, "an orderly stop withdrew the routes to containers"

@@ -147,8 +147,8 @@ def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(
 ) -> None:
     """All TCP packets enter at h1, and the ICMP error at h2, which has no conntrack entry for the connection."""
 
-    def errors() -> int:
-        return sum(int(lan.net.inside(f"web-{host}", "nstat", "-asz", counter).split()[2]) for host in HOSTS)
+    def errors() -> list[int]:
+        return [int(lan.net.inside(f"web-{host}", "nstat", "-asz", counter).split()[2]) for host in HOSTS]
 
     def route(verb: str) -> None:
         kernel.run(
@@ -170,8 +170,8 @@ def test_an_icmp_error_reaches_the_backend_through_another_ecmp_host(
         try:
             lan.net.until(
                 lambda: (attempt(lan, TOO_BIG, vip), errors()),
-                lambda seen: seen[1] > before,
-                "no backend gets the ICMP error",
+                lambda seen: all(map(int.__gt__, seen[1], before)),
+                "a backend does not get the ICMP error",
             )
         finally:
             route("delete")

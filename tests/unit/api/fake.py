@@ -34,7 +34,7 @@ from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
 from weave.api.trace import State, TraceReport, step
-from weave.api.vip import DrainReport
+from weave.api.vip import DrainReport, OpenConnections
 from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode
 from weave.errors import EnvironmentFailure, LocalError
@@ -192,9 +192,25 @@ class FakeEgress:
 class FakeDrain:
     """Stands in for the controller of the feature."""
 
+    def __init__(self) -> None:
+        self.connections = 2
+        """One connection closes before each `report`."""
+
+    async def report(self) -> DrainReport:
+        self.connections -= 1
+        return {"Drained": True, "Outside": [], "Warnings": [], "Connections": self._rows()}
+
+    def _rows(self) -> list[OpenConnections]:
+        return [{"For": "service shop", "Count": self.connections}] if self.connections else []
+
     async def set(self, *, is_drained: bool) -> DrainReport:
         moved = [{"Address": "192.168.1.50", "For": ["service shop"], "Holder": "h2", "Hosts": []}]
-        return {"Drained": is_drained, "Outside": moved if is_drained else [], "Warnings": []}
+        return {
+            "Drained": is_drained,
+            "Outside": moved if is_drained else [],
+            "Warnings": [],
+            "Connections": self._rows() if is_drained else [],
+        }
 
 
 class FakeExtras:

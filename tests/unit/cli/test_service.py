@@ -86,6 +86,20 @@ def test_a_host_is_drained_and_put_back_into_service(router: FakeControl, run: R
     assert json.loads(run("drain", "--undo", "--json").stdout)["Drained"] is False
 
 
+def test_a_drain_shows_the_open_connections_and_waits_for_them(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weave.cli.host.drain.POLL_INTERVAL_S", 0)
+    assert "still depend on this host: 2 (service shop)" in run("drain").stdout
+    assert json.loads(run("drain", "--wait", "--json").stdout)["Connections"] == []
+
+
+def test_a_drain_fails_if_connections_remain_at_the_timeout(router: FakeControl, run: Run) -> None:
+    result = run("drain", "--wait", "--timeout", "1")
+    assert result.exit_code == 1
+    assert "after 1 s open connections still depend on this host: 1 (service shop)" in result.stderr
+
+
 def test_owners_can_be_chosen_only_for_an_external_ip(router: FakeControl, run: Run) -> None:
     assert "add --external-ip" in run("service", "add", "shop", "80", "--prefer-host", "h1").stderr
     assert (

@@ -22,7 +22,7 @@ NO_POOL = Pool(())
 
 
 @dataclass(frozen=True, slots=True)
-class Destinations:
+class PoolSnapshot:
     """A snapshot of all frontends and containers, against which conntrack entries are checked."""
 
     pools: Pools
@@ -63,9 +63,12 @@ class Destinations:
     def _find(self, entry: NatEntry) -> tuple[Pool | None, Target]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
         protocol = PROTOCOLS.get(entry.protocol, "")
-        for item in self.ranges:
-            if item.port <= entry.port <= item.last and (item.address, item.protocol) == (entry.address, protocol):
-                return self.pools[item], Target(entry.server, item.port)
+        for frontend in self.ranges:
+            if frontend.port <= entry.port <= frontend.last and (frontend.address, frontend.protocol) == (
+                entry.address,
+                protocol,
+            ):
+                return self.pools[frontend], Target(entry.server, frontend.port)
         default = NO_POOL if entry.address in self.removed_vips else None
         return (
             self.pools.get(Frontend(entry.address, protocol, entry.port), default),
@@ -112,7 +115,8 @@ class BackendTracker:
     def update(self, changes: PoolChanges) -> None:
         """Record the changed pools. If a pool has lost a backend, set `must_scan` to request a conntrack scan."""
         for frontend, new in changes.items():
-            old, former = self._pools.pop(frontend, NO_POOL), self._former.pop(frontend, frozenset())
+            old = self._pools.pop(frontend, NO_POOL)
+            former = self._former.pop(frontend, frozenset())
             self._departed.update(target.address for target in old.members - (new or NO_POOL).members)
             if new is None:
                 self._removed_vips.add(frontend.address)
@@ -132,13 +136,13 @@ class BackendTracker:
                 self._former[frontend] = targets - gone
         self._former = {frontend: targets for frontend, targets in self._former.items() if targets}
 
-    def take_scan(self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool) -> Destinations | None:
+    def take_scan(self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool) -> PoolSnapshot | None:
         """Return a snapshot of the pools and containers for the next conntrack scan, and clear the pending changes.
 
         Return None if no frontend exists and none has just been removed.
         """
-        found = (
-            Destinations(
+        snapshot = (
+            PoolSnapshot(
                 dict(self._pools),
                 [frontend for frontend in self._pools if frontend.last],
                 containers(),
@@ -150,5 +154,8 @@ class BackendTracker:
             if self._pools or self._removed_vips
             else None
         )
-        self._departed, self._removed, self._removed_vips, self.must_scan = set(), set(), set(), False
-        return found
+        self._departed = set()
+        self._removed = set()
+        self._removed_vips = set()
+        self.must_scan = False
+        return snapshot

@@ -8,11 +8,12 @@ import trio
 from weave.addresses import IPAddress
 from weave.errors import WeaveError
 from weave.features.balancing.connections import untranslated_test
-from weave.features.balancing.content import Changes, Content, decode
+from weave.features.balancing.frontend_table import Changes, FrontendTable, decode
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, describe
 from weave.features.balancing.slots import Assignment
 from weave.logs import fields
+from weave.netlink.nftables import NFPROTO_INET, Element, transaction
 from weave.nft.conntrack import ConntrackCleaner, IsStale
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
@@ -30,7 +31,8 @@ class HostTable:
     """
 
     def __init__(self, label: str, name: TableName, *, impact: str) -> None:
-        self._name, self._content = name, Content(name)
+        self._name = name
+        self._content = FrontendTable(name)
         self._pending: dict[Frontend, Assignment | None] = {}
         """The changes that wait for `nft` to load the table."""
         self._is_adopted = False
@@ -63,6 +65,15 @@ class HostTable:
         """Return whether this load balancer table exists in the kernel."""
         return self._managed.kernel.table_schema(self._name) is not None
 
+    def await_handover(self, addresses: Iterable[IPAddress]) -> None:
+        """Briefly drop the TCP segments to these addresses that have no conntrack entry, instead of balancing them."""
+        own = {frontend.address for frontend in self.frontends}.intersection(addresses)
+        keys = sorted((f"incoming{address.version}", address.packed) for address in own)
+        if keys:
+            self._managed.update_elements(
+                transaction([], [Element(NFPROTO_INET, self._name.name, *key) for key in keys])
+            )
+
     def restore_after(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before this table."""
         self._managed.restore_after(other)
@@ -70,11 +81,12 @@ class HostTable:
     def adopt(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
         try:
-            found = read_table(self._managed.kernel, self._name)
+            frontends = read_table(self._managed.kernel, self._name)
         except WeaveError as exc:
             log.warning("cannot adopt an nftables table; replacing it", extra=fields(table=self._name, reason=exc))
             return
-        self._content, self._is_adopted = Content(self._name, found), found is not None
+        self._content = FrontendTable(self._name, frontends)
+        self._is_adopted = frontends is not None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the load balancer table loaded in the kernel until cancelled."""
@@ -87,7 +99,8 @@ class HostTable:
         background.
         """
         if not self._has_update:
-            self._has_update, changes = True, self._content.replacing(changes)
+            self._has_update = True
+            changes = self._content.replacing(changes)
             self._managed.trigger()
         self._pending |= changes
         self._write_pending()
@@ -116,11 +129,12 @@ class HostTable:
         if self._needs_load():
             self._managed.trigger()
             return
-        changes, self._pending = self._pending, {}
+        changes = self._pending
+        self._pending = {}
         if not changes.keys() <= self.frontends.keys():
             self._conntrack.trigger()
-        for transaction in self._content.apply(changes):
-            self._managed.update_elements(transaction)
+        for messages in self._content.apply(changes):
+            self._managed.update_elements(messages)
 
     def _desired(self) -> list[Table] | None:
         if not self._has_update and not self._is_adopted:
@@ -135,4 +149,4 @@ def read_table(kernel: Nftables, name: TableName) -> Assignments | None:
     """Read the frontends of a load balancer table; return None if the table is missing or inconsistent."""
     with kernel.connected():
         outline = kernel.table_schema(name)
-        return None if outline is None else decode(outline.sets, lambda item: kernel.raw_elements(name, item))
+        return None if outline is None else decode(outline.sets, lambda set_name: kernel.raw_elements(name, set_name))

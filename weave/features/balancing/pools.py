@@ -94,11 +94,13 @@ class PoolRegistry:
                 claims[service] = pools[frontend]
             old = self.pools.pop(frontend, None)
             if claims:
-                self._by_frontend[frontend], self.pools[frontend] = claims, claims[min(claims)]
+                self._by_frontend[frontend] = claims
+                self.pools[frontend] = claims[min(claims)]
             if old != self.pools.get(frontend):
                 self._changed.add(frontend)
 
     def take_changes(self) -> PoolChanges:
         """Return the frontends whose backend pools have changed since the previous call."""
-        changed, self._changed = self._changed, {*()}
+        changed = self._changed
+        self._changed = {*()}
         return {frontend: self.pools.get(frontend) for frontend in changed}

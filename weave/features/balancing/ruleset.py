@@ -1,7 +1,8 @@
 """The nftables rules that DNAT connections from a frontend to a backend. No I/O.
 
     table            location and traffic
-    weave_services   in each container and on the host: connections that the namespace itself opens
+    weave_services   in each container and on the host: connections that the namespace itself opens, and those that a
+                     container forwards, such as a VPN gateway
     weave_inbound    on the host: routed clients of service IPs
     weave_outside    on the host: external IPs
 
@@ -20,7 +21,7 @@ If a backend refuses a connection and the pool has other backends, the backend's
 already deleted its entry because of the RST, so the retransmitted SYN is balanced again, among the backends that have
 not refused the connection. The client is refused when no such backend is left, or after `RETRY_TIMEOUT`.
 
-Only port ranges and source restrictions add rules. Other changes only update elements (see `content`).
+Only port ranges and source restrictions add rules. Other changes only update elements (see `frontend_table`).
 """
 
 from collections.abc import Iterator, Mapping
@@ -28,7 +29,7 @@ from collections.abc import Iterator, Mapping
 from weave.addresses import ip_address
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.slots import ONLY, PINNED, SIZES, SPREAD, STICKY, Assignment
-from weave.nft.hooks import INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
+from weave.nft.hooks import HANDOVER_ZONE, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
 from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, address_list, base_chain
 
 SEED = 0x5747
@@ -40,6 +41,8 @@ REFUSED_TIMEOUT = "30s"
 """How long a refused connection is remembered: longer than the client's SYN backoff at the end of `RETRY_TIMEOUT`."""
 RETRY_ROUNDS = 5
 """A retry draws up to the square of this number of random slots, to find a backend that has not refused."""
+INCOMING_TIMEOUT = "3s"
+"""How long a host waits for the last conntrack entries of a VIP that moves to it. It drops their packets until then."""
 RANGE_PREFIX = "range_"
 
 Assignments = Mapping[Frontend, Assignment]
@@ -55,17 +58,24 @@ def range_map(frontend: Frontend) -> str:
     return f"{RANGE_PREFIX}{frontend.address.packed.hex()}_{frontend.protocol}_{frontend.port}_{frontend.last}"
 
 
-def describe(name: TableName, content: Assignments, *, is_filled: bool = True, is_rootless: bool = False) -> Table:
-    """Return the nftables table that load-balances the frontends in `content`.
+def describe(
+    name: TableName,
+    frontends: Assignments,
+    *,
+    is_filled: bool = True,
+    is_rootless: bool = False,
+    is_in_container: bool = False,
+) -> Table:
+    """Return the nftables table that load-balances the frontends in `frontends`.
 
     If `is_filled` is false, the table has its rules, but no elements. With `is_rootless`, the retry of a refused
     connection may pick the same backend again: skipping that backend needs a header rewrite, which recent kernels
     forbid in a user namespace.
     """
-    special = {frontend: item for frontend, item in content.items() if has_rules(frontend, item)}
+    special = {frontend: assignment for frontend, assignment in frontends.items() if has_rules(frontend, assignment)}
     special = {frontend: special[frontend] for frontend in sorted(special, key=range_map)}
     elements: dict[str, list[str]] = {}
-    for frontend, assignment in content.items() if is_filled else ():
+    for frontend, assignment in frontends.items() if is_filled else ():
         for set_name, text in _element_texts(frontend, assignment):
             elements.setdefault(set_name, []).append(text)
     sets = [
@@ -86,14 +96,26 @@ def describe(name: TableName, content: Assignments, *, is_filled: bool = True, i
                 ("refused_by", f"{client} . ipv{version}_addr", RETRY_TIMEOUT),
             )
         ]
+    waiting = []
+    if name != SERVICES:
+        waiting = _per_family("{ip} daddr @incoming{v} tcp flags & syn == 0 drop")
+        sets += [
+            NftSet(
+                f"incoming{version}",
+                f"type ipv{version}_addr; flags timeout; timeout {INCOMING_TIMEOUT}; gc-interval 1m;",
+                update_method=UpdateMethod.DYNAMIC,
+            )
+            for version in IP
+        ]
+    base_chains = _BASE_CHAINS[name] | (_FORWARDING_CHAINS if is_in_container else {})
     chains = [
         Chain("translate", [*_translate(special)]),
         Chain("translate_unless_refused", [*([] if is_rootless else _SKIP_REFUSED), "goto translate"]),
         *_RETRY_CHAINS,
-        Chain("balance", [_SKIP_PROBE, *_restrictions(special), *_balance(is_local=name == SERVICES)]),
+        Chain("balance", [_SKIP_PROBE, *waiting, *_restrictions(special), *_balance(is_local=name == SERVICES)]),
         Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]]),
     ]
-    return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in _BASE_CHAINS[name].items())])
+    return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in base_chains.items())])
 
 
 def _per_family(*rules: str) -> list[str]:
@@ -146,6 +168,7 @@ _NO_BACKEND = {
         "drop",
     ],
 }
+_FORWARDING_CHAINS = {"dnat_prerouting": _DNAT, "filter_forward": [_RETRY, *_REJECT]}
 _BASE_CHAINS = {
     SERVICES: {
         "dnat_output": _DNAT,
@@ -156,7 +179,12 @@ _BASE_CHAINS = {
             _IS_BALANCED + ' oifname != "lo" fib saddr type local fib saddr . oif type != local masquerade'
         ),
     },
-    INBOUND: {"dnat_prerouting": _DNAT, "filter_forward": [_RETRY, *_REJECT]},
+    INBOUND: {
+        **_FORWARDING_CHAINS,
+        # After a handover, another host sends with the source that this host's SNAT chose. With br_netfilter, these
+        # frames would collide with this host's own conntrack entry, and get another port.
+        "set_zone": [f'meta iifkind "bridge" fib saddr type local ct zone set {HANDOVER_ZONE}'],
+    },
     VIP_DNAT: {
         "dnat_prerouting": _DNAT,
         "dnat_output": _DNAT,
@@ -176,7 +204,9 @@ def _set_types(special: Assignments) -> Iterator[tuple[str, str]]:
         yield f"slots{version}", f"{frontend} . classid : {address}"
         yield f"ports{version}", f"{frontend} : inet_service"
         yield f"slot_ports{version}", f"{frontend} . classid : inet_service"
-    yield from ((range_map(item), f"classid : ipv{item.address.version}_addr") for item in special if item.last)
+    yield from (
+        (range_map(frontend), f"classid : ipv{frontend.address.version}_addr") for frontend in special if frontend.last
+    )
 
 
 def _match(frontend: Frontend) -> str:
@@ -228,14 +258,15 @@ def _translate(special: Assignments) -> Iterator[str]:
         f"{dnat} : {frontend} map @ports{{v}}", f"{dnat} : {frontend} . meta priority map @slot_ports{{v}}"
     )
     yield from (
-        f"{_match(item)} dnat {IP[item.address.version]} to meta priority map @{range_map(item)}"
-        for item in special
-        if item.last
+        f"{_match(port_range)} dnat {IP[port_range.address.version]} to meta priority map @{range_map(port_range)}"
+        for port_range in special
+        if port_range.last
     )
 
 
 def _element_texts(frontend: Frontend, assignment: Assignment) -> Iterator[tuple[str, str]]:
-    version, key = frontend.address.version, f"{frontend.address} . {frontend.protocol} . {frontend.port}"
+    version = frontend.address.version
+    key = f"{frontend.address} . {frontend.protocol} . {frontend.port}"
     addresses = {slot: str(ip_address(slot[:-2])) for slot in {*assignment.slots}}
     ports = {int.from_bytes(slot[-2:]) for slot in addresses}
     yield f"vips{version}", str(frontend.address)

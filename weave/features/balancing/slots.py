@@ -70,7 +70,9 @@ def _assign(backends: Collection[bytes], pool: Pool, client: IPAddress | None) -
     if len(backends) <= 1:
         return Assignment(tuple(backends), ONLY if backends else 0, pool.allowed)
     if pool.is_sticky and client is not None:
-        return Assignment((min(backends, key=lambda item: _hash(client.packed + item[:-2])),), PINNED, pool.allowed)
+        return Assignment(
+            (min(backends, key=lambda backend: _hash(client.packed + backend[:-2])),), PINNED, pool.allowed
+        )
     slots = _slots(tuple(sorted(backends)), pool.is_sticky)
     return Assignment(slots, (STICKY if pool.is_sticky else SPREAD)[len(slots)], pool.allowed)
 
@@ -111,7 +113,8 @@ def _subdivide(slots: Slots, backends: Slots) -> Slots:
     slots, so most connections keep their backend.
     """
     table = [backend for backend in slots for _ in range(GROWTH)]
-    counts, share = Counter(table), len(table) // len(backends)
+    counts = Counter(table)
+    share = len(table) // len(backends)
     for limit in (share, share + 1):
         for backend in backends:
             if max(counts.values()) <= limit:

@@ -3,11 +3,18 @@
 key    the address, 4 or 16 bytes
 value  an empty map
 
-A stopping router cannot know whether it will restart. It withdraws a route if another host advertises it too, so
-that a shutdown black-holes no client. It keeps all other routes, so that a restart interrupts nothing.
+A router that restarts keeps all its routes. A router that stops withdraws a route if another host advertises it too,
+so that a shutdown black-holes no client.
+
+When a host adds or withdraws a route, ECMP may move any connection to any host with that route. So these hosts
+exchange their conntrack entries before and after the change.
 """
 
-from collections.abc import Set
+from collections.abc import AsyncIterator, Collection, Set
+from contextlib import asynccontextmanager
+from typing import Protocol
+
+import trio
 
 from weave.addresses import IPAddress, ip_address
 from weave.controllers.lww import Codec, PeerTable
@@ -15,6 +22,18 @@ from weave.controllers.replicated import GossipTable
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.wire import WireError, pack
+
+CONVERGENCE_S = 0.5
+"""The time that a neighbour needs to apply a route change to its forwarding table."""
+
+
+class Exchange(Protocol):
+    """Copies conntrack entries between hosts."""
+
+    async def __call__(
+        self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
+    ) -> None:
+        """Copy the senders' entries for these addresses to all receivers; unless `is_first`, only the new entries."""
 
 
 def _decode_address(packed: bytes) -> IPAddress:
@@ -32,17 +51,34 @@ ADVERTISED: Codec[IPAddress, bool] = Codec(
 class Anycast:
     """Publishes the anycast addresses that this host advertises, and receives those of the other hosts."""
 
-    def __init__(self, mesh: MeshService, me: PeerName) -> None:
-        self._mesh, self._me = mesh, me
+    def __init__(self, mesh: MeshService, me: PeerName, exchange: Exchange) -> None:
+        self._mesh = mesh
+        self._me = me
+        self._exchange = exchange
         self._table = PeerTable[IPAddress, bool]()
         self._published: frozenset[IPAddress] = frozenset()
         self.replica = GossipTable(mesh, me, ADVERTISED, self._table, lambda _addresses: None)
 
     def publish(self, addresses: Set[IPAddress]) -> None:
         """Gossip the service IPs and VIPs that this host now advertises in an established BGP session."""
-        for address in sorted(self._published ^ addresses, key=lambda item: item.packed):
+        for address in sorted(self._published ^ addresses, key=lambda address: address.packed):
             self.replica.publish(address, address in addresses or None)
         self._published = frozenset(addresses)
+
+    @asynccontextmanager
+    async def changing(self, added: Set[IPAddress], withdrawn: Set[IPAddress]) -> AsyncIterator[None]:
+        """Hand over the connections to these addresses, while the `with` block changes this host's routes."""
+        addresses = (added | withdrawn) & self.advertised_elsewhere()
+        if not addresses:
+            yield
+            return
+        others = {peer for address in addresses for peer in self._table.entries(address)} - {self._me}
+        senders = others if addresses.isdisjoint(withdrawn) else others | {self._me}
+        receivers = others if addresses.isdisjoint(added) else others | {self._me}
+        await self._exchange(addresses, senders, receivers, is_first=True)
+        yield
+        await trio.sleep(CONVERGENCE_S)
+        await self._exchange(addresses, senders, receivers, is_first=False)
 
     def advertised_elsewhere(self) -> frozenset[IPAddress]:
         """Return the service IPs and VIPs that another reachable host advertises by BGP."""

@@ -22,7 +22,8 @@ _ADVICE = {
 }
 _TCP_MD5SIG = 14
 """The TCP-MD5 socket option from linux/tcp.h, which Python's socket module lacks."""
-_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2
+_IPV6_ADDR_PREFERENCES = 72
+_IPV6_PREFER_SRC_PUBLIC = 2
 """From linux/in6.h. The source address is also the next hop, so it must not be a temporary address (RFC 8981)."""
 
 

@@ -25,7 +25,7 @@ from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.features.bgp.anycast import ADVERTISED, Anycast
 from weave.features.bgp.connection import connect, local_address
 from weave.features.bgp.prefixes import HostRoutes, next_hops
-from weave.features.bgp.session import Session, Speaker, State
+from weave.features.bgp.session import Session, SessionConfig, SessionState
 from weave.logs import fields
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
@@ -95,7 +95,12 @@ class BgpSpeaker:
         self._ready = ready
         self._anycast = anycast
         self._is_drained = False
-        self._left_to_others: frozenset[IPNetwork] | None = None
+        self._is_restarting = False
+        self._has_joined = False
+        """Whether this process has connected to a neighbour."""
+        self._anycast_addresses: frozenset[IPAddress] = frozenset()
+        """The service IPs and VIPs among the routes."""
+        self._withdrawn_at_stop: frozenset[IPNetwork] | None = None
         """The routes that the orderly stop withdraws; None while the router runs."""
         self._selected: HostRoutes | None = None
         self._routes: frozenset[IPNetwork] = frozenset()
@@ -120,11 +125,11 @@ class BgpSpeaker:
         """Advertise routes until cancelled."""
         for neighbour in self._neighbours:
             neighbour.since = trio.current_time()
-        async with trio.open_nursery() as nursery:
-            await nursery.start(self._poll.run)
+        async with trio.open_nursery() as self._nursery:
+            await self._nursery.start(self._poll.run)
             task_status.started()
             for neighbour in self._neighbours:
-                nursery.start_soon(self._reconnect, neighbour)
+                self._nursery.start_soon(self._reconnect, neighbour)
 
     async def withdraw(self) -> None:
         """Withdraw all routes, because this host is leaving the network permanently."""
@@ -136,15 +141,24 @@ class BgpSpeaker:
         self._is_drained = is_drained
         self._poll.trigger()
 
+    def keep_at_shutdown(self) -> None:
+        """Leave all routes with the neighbours after the shutdown, because the router restarts."""
+        self._is_restarting = True
+
+    async def update_routes(self) -> None:
+        """Advertise and withdraw routes now, and wait until their connections are handed over."""
+        await self._poll.reconcile_now()
+
     async def _leave(self) -> None:
         """On shutdown, withdraw the anycast addresses that another host also advertises."""
-        self._left_to_others = frozenset(map(ip_network, self._anycast.advertised_elsewhere()))
+        shared = frozenset() if self._is_restarting else self._anycast.advertised_elsewhere()
+        self._withdrawn_at_stop = frozenset(map(ip_network, shared))
         await self._flush()
 
     async def _flush(self) -> None:
         """Recompute the routes to advertise, and give the BGP sessions time to send any changes."""
         before = self._routes
-        await self._update_routes()
+        await self.update_routes()
         if self._routes != before and any(neighbour.session for neighbour in self._neighbours):
             await trio.sleep(FLUSH_S)
 
@@ -155,11 +169,11 @@ class BgpSpeaker:
 
     def _report(self, neighbour: _Neighbour, now: float) -> BgpReport:
         routes = [] if neighbour.session is None else _sorted(neighbour.session.announced)
-        state = "established" if neighbour.session else "failed" if neighbour.failure else "connecting"
+        down_state = "failed" if neighbour.failure else "connecting"
         return {
             "Router": str(neighbour.router.address),
             "AS": neighbour.router.asn,
-            "State": state,
+            "State": "established" if neighbour.session else down_state,
             "Seconds": round(now - neighbour.since),
             "Info": "" if neighbour.session else neighbour.failure,
             "Routes": [str(route) for route in routes],
@@ -188,19 +202,31 @@ class BgpSpeaker:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
         self._selected = self._read_routes()
         selected = HostRoutes(frozenset()) if self._selected is None or self._is_drained else self._selected
-        is_stopping = self._left_to_others is not None  # no other host may then rely on this host's routes
+        # No other host may rely on the routes of a host that shuts down.
+        is_stopping = self._withdrawn_at_stop is not None and not self._is_restarting
         families = {
             version
             for neighbour in self._neighbours
             if neighbour.session is not None and not is_stopping
             for version in neighbour.session.families
         }
-        self._anycast.publish({address for address in selected.anycast if address.version in families})
-        routes = selected.networks.difference(self._left_to_others or ())
+        routes = selected.networks.difference(self._withdrawn_at_stop or ())
         if selected.draining:  # open connections need the route; keep it until another host can take the new clients
             routes |= self._routes.intersection(
                 map(ip_network, selected.draining - self._anycast.advertised_elsewhere())
             )
+        anycast = frozenset(
+            address for address in selected.anycast | selected.draining if ip_network(address) in routes
+        )
+        before = self._anycast_addresses if any(neighbour.session for neighbour in self._neighbours) else anycast
+        published = {address for address in selected.anycast if address.version in families}
+        self._anycast.publish(published & before)  # a new route counts only once it is announced
+        async with self._anycast.changing(anycast - before, before - anycast):
+            self._anycast_addresses = anycast
+            self._announce(routes)
+            self._anycast.publish(published)
+
+    def _announce(self, routes: frozenset[IPNetwork]) -> None:
         if routes == self._routes:
             return
         self._routes = routes
@@ -231,15 +257,19 @@ class BgpSpeaker:
                 )
             if neighbour.session is not None:
                 neighbour.since = trio.current_time()
-            neighbour.session, neighbour.failure = None, failure
+            neighbour.session = None
+            neighbour.failure = failure
             await trio.sleep(RETRY_S * self._rng.uniform(0.5, 1.0))
 
     async def _run_session(self, neighbour: _Neighbour) -> None:
         """Run one session until it ends with an error."""
         async with await connect(neighbour.router) as stream:
-            await self._update_routes()
+            await self.update_routes()
+            if not self._has_joined:
+                self._has_joined = True
+                await self._nursery.start(self._join)
             session = Session(
-                self._speaker(neighbour.router, local_address(stream)),
+                self._session_config(neighbour.router, local_address(stream)),
                 self._routes,
                 trio.current_time(),
                 is_restarting=not neighbour.has_connected,
@@ -251,6 +281,11 @@ class BgpSpeaker:
             with trio.move_on_after(NOTIFICATION_TIMEOUT_S):
                 await stream.send_all(session.drain())
             raise end
+
+    async def _join(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Take over connections from the other hosts, because the first session adds this host to the ECMP paths."""
+        async with self._anycast.changing(self._anycast_addresses, frozenset()):
+            task_status.started()
 
     async def _exchange(self, neighbour: _Neighbour, session: Session, stream: trio.SocketStream) -> NoReturn:
         next_hop_check = trio.current_time() + NEXT_HOP_CHECK_S
@@ -270,10 +305,12 @@ class BgpSpeaker:
             session.step(now)
             if now >= next_hop_check:
                 next_hop_check = now + NEXT_HOP_CHECK_S
-                self._check_next_hops(session.speaker, local_address(stream))
-            if neighbour.session is None and session.state is State.ESTABLISHED:
-                neighbour.session, neighbour.since = session, now
-                neighbour.failure, neighbour.has_connected = "", True
+                self._check_next_hops(session.config, local_address(stream))
+            if neighbour.session is None and session.state is SessionState.ESTABLISHED:
+                neighbour.session = session
+                neighbour.since = now
+                neighbour.failure = ""
+                neighbour.has_connected = True
                 session.announce(self._routes)
                 self._poll.trigger()
                 log.info(
@@ -281,24 +318,24 @@ class BgpSpeaker:
                     extra=fields(router=neighbour.router.address, routes=len(session.announced)),
                 )
 
-    def _speaker(self, router: ConfiguredRouter, local: IPAddress) -> Speaker:
+    def _session_config(self, router: ConfiguredRouter, local: IPAddress) -> SessionConfig:
         """Return the session configuration. The next hops are this host's addresses on the outgoing interface."""
         hops = next_hops(local, self._host_addresses())
         router_id = hops.get(4)
-        return Speaker(
+        return SessionConfig(
             self._asn,
             router.asn,
             router_id if isinstance(router_id, IPv4Address) else IPv4Address(mac_bytes(self._me)[2:]),
             hops,
         )
 
-    def _check_next_hops(self, speaker: Speaker, local: IPAddress) -> None:
+    def _check_next_hops(self, config: SessionConfig, local: IPAddress) -> None:
         """Restart a BGP session if its next hop address was removed, or if another address family became usable."""
         addresses = self._host_addresses()
         for version, hop in next_hops(local, addresses).items():
-            if version not in speaker.next_hops and any(route.version == version for route in self._routes):
+            if version not in config.next_hops and any(route.version == version for route in self._routes):
                 raise EnvironmentFailure(f"this host has a new IPv{version} next hop, {hop}; reconnecting to use it")
-        for hop in speaker.next_hops.values():
+        for hop in config.next_hops.values():
             if hop != local and local in addresses and hop not in addresses:
                 raise EnvironmentFailure(f"the next hop {hop} is no longer an address of this host; reconnecting")
 

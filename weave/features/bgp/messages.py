@@ -28,7 +28,7 @@ END_OF_RIB = struct.pack(">HH", 0, 0)
 """The End-of-RIB marker for IPv4: the body of an empty UPDATE."""
 
 
-class Kind(IntEnum):
+class MessageType(IntEnum):
     """The type of a message."""
 
     OPEN = 1
@@ -38,7 +38,13 @@ class Kind(IntEnum):
     ROUTE_REFRESH = 5
 
 
-_MIN_BYTES = {Kind.OPEN: 29, Kind.UPDATE: 23, Kind.NOTIFICATION: 21, Kind.KEEPALIVE: 19, Kind.ROUTE_REFRESH: 23}
+_MIN_BYTES = {
+    MessageType.OPEN: 29,
+    MessageType.UPDATE: 23,
+    MessageType.NOTIFICATION: 21,
+    MessageType.KEEPALIVE: 19,
+    MessageType.ROUTE_REFRESH: 23,
+}
 
 
 class _Capability(IntEnum):
@@ -58,7 +64,9 @@ class _Attribute(IntEnum):
     AS4_PATH = 17
 
 
-_TRANSITIVE, _OPTIONAL, _EXTENDED = 0x40, 0x80, 0x10
+_TRANSITIVE = 0x40
+_OPTIONAL = 0x80
+_EXTENDED = 0x10
 _DEFAULT_PREFERENCE = 100
 
 
@@ -86,7 +94,7 @@ class Open:
     has_four_octet_as: bool = True
 
 
-def encode_message(kind: Kind, body: bytes = b"") -> bytes:
+def encode_message(kind: MessageType, body: bytes = b"") -> bytes:
     """Add the BGP header to the body of a message."""
     return MARKER + struct.pack(">HB", HEADER_BYTES + len(body), kind) + body
 
@@ -97,7 +105,7 @@ class MessageReader:
     def __init__(self) -> None:
         self._buffer = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[tuple[Kind, bytes]]:
+    def feed(self, data: bytes) -> Iterator[tuple[MessageType, bytes]]:
         """Buffer received bytes, and yield each complete BGP message; raise `BgpError` for a bad header."""
         self._buffer += data
         while len(self._buffer) >= HEADER_BYTES:
@@ -106,8 +114,8 @@ class MessageReader:
                 raise BgpError(1, 1, "the neighbour's data is not BGP: the message marker is missing")
             if number not in _MIN_BYTES:
                 raise BgpError(1, 3, f"the neighbour sent a message of the unknown type {number}")
-            kind = Kind(number)
-            if not _MIN_BYTES[kind] <= size <= MAX_BYTES or (kind is Kind.KEEPALIVE and size != HEADER_BYTES):
+            kind = MessageType(number)
+            if not _MIN_BYTES[kind] <= size <= MAX_BYTES or (kind is MessageType.KEEPALIVE and size != HEADER_BYTES):
                 raise BgpError(1, 2, f"the neighbour sent a message of type {kind.name} with the invalid length {size}")
             if len(self._buffer) < size:
                 return
@@ -142,7 +150,7 @@ def encode_open(local: Open) -> bytes:
         2,
         len(parameters),
     )
-    return encode_message(Kind.OPEN, header + parameters)
+    return encode_message(MessageType.OPEN, header + parameters)
 
 
 def decode_open(body: bytes) -> Open:
@@ -156,10 +164,14 @@ def decode_open(body: bytes) -> Open:
         raise BgpError(2, 3, "the neighbour's router ID 0.0.0.0 is invalid")
     if length != len(body) - 10:
         raise BgpError(2, 0, "the neighbour's OPEN message is malformed")
-    families, restart_s, can_refresh, has_four_octet_as = set[int](), None, False, False
+    families = set[int]()
+    restart_s = None
+    can_refresh = False
+    has_four_octet_as = False
     for code, value in _capabilities(body[10:]):
         if code == _Capability.FOUR_OCTET_AS and len(value) == 4:
-            asn, has_four_octet_as = int.from_bytes(value), True
+            asn = int.from_bytes(value)
+            has_four_octet_as = True
         elif code == _Capability.MULTIPROTOCOL and len(value) == 4 and value[3] == UNICAST:
             families |= {version for version, afi in AFI.items() if afi == int.from_bytes(value[:2])}
         elif code == _Capability.ROUTE_REFRESH:
@@ -242,7 +254,7 @@ def encode_withdrawal(networks: Iterable[IPNetwork], version: int) -> Iterator[b
     """Encode UPDATE messages that withdraw routes of one family."""
     for routes in _chunks(networks):
         if version == 4:
-            yield encode_message(Kind.UPDATE, struct.pack(">H", len(routes)) + routes + b"\0\0")
+            yield encode_message(MessageType.UPDATE, struct.pack(">H", len(routes)) + routes + b"\0\0")
         else:
             withdrawn = struct.pack(">HB", AFI[version], UNICAST) + routes
             yield _update(_attribute(_OPTIONAL, _Attribute.MP_UNREACH, withdrawn))
@@ -251,7 +263,7 @@ def encode_withdrawal(networks: Iterable[IPNetwork], version: int) -> Iterator[b
 def encode_end_of_rib(version: int) -> bytes:
     """Encode the End-of-RIB marker of an address family."""
     if version == 4:
-        return encode_message(Kind.UPDATE, END_OF_RIB)
+        return encode_message(MessageType.UPDATE, END_OF_RIB)
     return _update(_attribute(_OPTIONAL, _Attribute.MP_UNREACH, struct.pack(">HB", AFI[version], UNICAST)))
 
 
@@ -273,7 +285,7 @@ def _chunks(networks: Iterable[IPNetwork]) -> Iterator[bytes]:
 
 
 def _update(attributes: bytes, routes: bytes = b"") -> bytes:
-    return encode_message(Kind.UPDATE, struct.pack(">HH", 0, len(attributes)) + attributes + routes)
+    return encode_message(MessageType.UPDATE, struct.pack(">HH", 0, len(attributes)) + attributes + routes)
 
 
 def _attribute(flags: int, code: _Attribute, value: bytes) -> bytes:
@@ -287,4 +299,4 @@ def _attribute(flags: int, code: _Attribute, value: bytes) -> bytes:
 
 def encode_notification(code: int, subcode: int) -> bytes:
     """Encode a NOTIFICATION message, which closes the session."""
-    return encode_message(Kind.NOTIFICATION, bytes((code, subcode)))
+    return encode_message(MessageType.NOTIFICATION, bytes((code, subcode)))

@@ -41,7 +41,9 @@ def host_routes(
     `services` are the service IPs and VIPs that have a local backend. `idle` has the name and IP of each service
     without a local backend; these IPs are only reported as not advertised.
     """
-    blocks, containers, services = list(blocks), list(containers), frozenset(services)
+    blocks = list(blocks)
+    containers = list(containers)
+    services = frozenset(services)
     chosen = [
         _routes(
             [block for block in blocks if block.version == version],
@@ -56,7 +58,7 @@ def host_routes(
     ]
     omitted += [f"{address} ({name}) is not announced: no backend is up on this host" for name, address in idle]
     return HostRoutes(
-        frozenset(ip_network(address) for address in services).union(*(found for found, _ in chosen)),
+        frozenset(ip_network(address) for address in services).union(*(networks for networks, _ in chosen)),
         tuple(omitted),
         services,
     )
@@ -69,21 +71,22 @@ def next_hops(local: IPAddress, addresses: Mapping[IPAddress, str]) -> dict[int,
     the same interface, excluding link-local addresses. `addresses` maps this host's addresses to their interfaces, the
     most stable address first.
     """
-    found: dict[int, IPAddress] = {local.version: local}
+    hops: dict[int, IPAddress] = {local.version: local}
     for address, interface in addresses.items():
         if interface == addresses.get(local) and not address.is_link_local:
-            found.setdefault(address.version, address)
-    return found
+            hops.setdefault(address.version, address)
+    return hops
 
 
 def _routes(blocks: Collection[IPNetwork], containers: Collection[IPAddress]) -> tuple[list[IPNetwork], int]:
     """Return the prefixes of one address family, and the number of container routes omitted by the route limit."""
     chosen = sorted(blocks, key=lambda block: (block.prefixlen, int(block.network_address)))[:MAX_BLOCKS]
-    known, lengths = frozenset(chosen), {block.prefixlen for block in chosen}
+    known = frozenset(chosen)
+    lengths = {block.prefixlen for block in chosen}
     host_prefixes = [
         ip_network(address)
         for address in sorted(containers, key=int)
         if not any(ip_network((address, length), strict=False) in known for length in lengths)
     ]
-    room = MAX_ROUTES - len(chosen)
-    return [*chosen, *host_prefixes[:room]], max(0, len(host_prefixes) - room)
+    capacity = MAX_ROUTES - len(chosen)
+    return [*chosen, *host_prefixes[:capacity]], max(0, len(host_prefixes) - capacity)

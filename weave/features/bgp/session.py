@@ -14,8 +14,8 @@ from weave.addresses import IPAddress, IPNetwork
 from weave.errors import RemoteError
 from weave.features.bgp.messages import (
     BgpError,
-    Kind,
     MessageReader,
+    MessageType,
     Open,
     Path,
     decode_open,
@@ -64,7 +64,8 @@ _CODES = {
 
 def describe_notification(body: bytes) -> str:
     """Describe a received NOTIFICATION: the cause and the fix."""
-    code, subcode = body[0], body[1]
+    code = body[0]
+    subcode = body[1]
     text = ""
     if code == 6 and subcode in (2, 4) and len(body) > 3:
         text = body[3 : 3 + body[2]].decode(errors="replace")
@@ -75,7 +76,7 @@ def describe_notification(body: bytes) -> str:
     return "; ".join(filter(None, (f"{cause}: {text!r}" if text else cause, fix)))
 
 
-class State(Enum):
+class SessionState(Enum):
     """The session states of RFC 4271 that follow the TCP handshake."""
 
     OPEN_SENT = "OpenSent"
@@ -84,7 +85,7 @@ class State(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Speaker:
+class SessionConfig:
     """The configuration of one BGP session."""
 
     asn: int
@@ -97,12 +98,12 @@ class Speaker:
 class Session:
     """One BGP session. After a `RemoteError` from `receive` or `step`, `drain` returns any pending NOTIFICATION."""
 
-    def __init__(self, speaker: Speaker, routes: Iterable[IPNetwork], now: float, *, is_restarting: bool) -> None:
-        self.state = State.OPEN_SENT
+    def __init__(self, config: SessionConfig, routes: Iterable[IPNetwork], now: float, *, is_restarting: bool) -> None:
+        self.state = SessionState.OPEN_SENT
         self.announced: frozenset[IPNetwork] = frozenset()
         self.families: frozenset[int] = frozenset()
         """The negotiated IP versions."""
-        self.speaker = speaker
+        self.config = config
         self._routes = frozenset(routes)
         self._reader = MessageReader()
         self._hold_s = float(HOLD_S)
@@ -112,10 +113,10 @@ class Session:
         self._out = [
             encode_open(
                 Open(
-                    speaker.asn,
+                    config.asn,
                     HOLD_S,
-                    speaker.router_id,
-                    frozenset(speaker.next_hops),
+                    config.router_id,
+                    frozenset(config.next_hops),
                     can_refresh=True,
                     restart_s=RESTART_S,
                     is_restarting=is_restarting,
@@ -139,17 +140,17 @@ class Session:
             self._out.append(encode_notification(4, 0))
             raise RemoteError(
                 f"the neighbour has sent nothing for {self._hold_s:.0f} s; check that it is reachable"
-                if self.state is State.ESTABLISHED
+                if self.state is SessionState.ESTABLISHED
                 else "the neighbour accepts the connection but sends no OPEN; restart its BGP daemon"
             )
         if now >= self._keepalive_due:
-            self._out.append(encode_message(Kind.KEEPALIVE))
+            self._out.append(encode_message(MessageType.KEEPALIVE))
             self._keepalive_due = now + self._hold_s / KEEPALIVES
 
     def announce(self, routes: Iterable[IPNetwork]) -> None:
         """Replace the advertised routes."""
         self._routes = frozenset(routes)
-        if self.state is State.ESTABLISHED:
+        if self.state is SessionState.ESTABLISHED:
             self._send_changes()
 
     def receive(self, data: bytes, now: float) -> None:
@@ -163,42 +164,42 @@ class Session:
             self._out.append(exc.notification)
             raise
 
-    def _handle(self, kind: Kind, body: bytes, now: float) -> None:
+    def _handle(self, kind: MessageType, body: bytes, now: float) -> None:
         match self.state, kind:
-            case _, Kind.NOTIFICATION:
+            case _, MessageType.NOTIFICATION:
                 raise RemoteError(describe_notification(body))
-            case State.OPEN_SENT, Kind.OPEN:
+            case SessionState.OPEN_SENT, MessageType.OPEN:
                 self._handle_open(decode_open(body), now)
-            case State.OPEN_CONFIRM, Kind.KEEPALIVE:
-                self.state = State.ESTABLISHED
+            case SessionState.OPEN_CONFIRM, MessageType.KEEPALIVE:
+                self.state = SessionState.ESTABLISHED
                 self._send_changes()
                 self._out += [encode_end_of_rib(version) for version in sorted(self.families)]
-            case State.ESTABLISHED, Kind.ROUTE_REFRESH:
+            case SessionState.ESTABLISHED, MessageType.ROUTE_REFRESH:
                 self.announced = frozenset()
                 self._send_changes()
-            case State.ESTABLISHED, Kind.UPDATE | Kind.KEEPALIVE:
+            case SessionState.ESTABLISHED, MessageType.UPDATE | MessageType.KEEPALIVE:
                 pass
             case _:
                 raise BgpError(5, 0, f"the neighbour sent an unexpected {kind.name} in state {self.state.value}")
 
     def _handle_open(self, router: Open, now: float) -> None:
-        if router.asn != self.speaker.router_asn:
+        if router.asn != self.config.router_asn:
             raise BgpError(
                 2,
                 2,
-                f"the neighbour has AS {router.asn}, but --bgp specifies {self.speaker.router_asn}; "
+                f"the neighbour has AS {router.asn}, but --bgp specifies {self.config.router_asn}; "
                 f"if AS {router.asn} is correct, write as={router.asn} in --bgp",
             )
-        if router.router_id == self.speaker.router_id and router.asn == self.speaker.asn:
+        if router.router_id == self.config.router_id and router.asn == self.config.asn:
             raise BgpError(2, 3, f"the neighbour uses this host's router ID {router.router_id}; IDs must be unique")
-        self.families = router.families & self.speaker.next_hops.keys()
+        self.families = router.families & self.config.next_hops.keys()
         self._has_four_octet_as = router.has_four_octet_as
         self._hold_s = float(min(HOLD_S, router.hold_s))
         self._hold_deadline = self._keepalive_due = inf
         if self._hold_s:
             self._keepalive_due = now + self._hold_s / KEEPALIVES
-        self.state = State.OPEN_CONFIRM
-        self._out.append(encode_message(Kind.KEEPALIVE))
+        self.state = SessionState.OPEN_CONFIRM
+        self._out.append(encode_message(MessageType.KEEPALIVE))
 
     def _send_changes(self) -> None:
         """Send UPDATE messages for the difference between the advertised and the desired routes."""
@@ -210,9 +211,9 @@ class Session:
             self._out += encode_routes(
                 new,
                 Path(
-                    self.speaker.asn,
-                    self.speaker.asn == self.speaker.router_asn,
-                    self.speaker.next_hops[version],
+                    self.config.asn,
+                    self.config.asn == self.config.router_asn,
+                    self.config.next_hops[version],
                     self._has_four_octet_as,
                 ),
             )

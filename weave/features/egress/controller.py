@@ -38,9 +38,9 @@ from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.gossip import RULES
 from weave.features.egress.report import duplicate_selectors, egress_reports
 from weave.features.egress.ruleset import Bridge, EgressState, block_clients, egress_tables, stale_test
-from weave.features.egress.state import Client, clients, egress_ips, internal_networks, vip_requests
+from weave.features.egress.state import EgressClient, clients, egress_ips, internal_networks, vip_requests
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
-from weave.features.vip.controller import VipController, poll_until
+from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipRequest
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -57,7 +57,7 @@ from weave.system.resources import OutOfResources
 
 log = logging.getLogger("weave.egress")
 
-EGRESS_IDENT = "weave:egress"
+EGRESS_CONTAINER = "weave:egress"
 """The addressless endpoint that receives egress traffic from other hosts."""
 _MAC_PURPOSE = "egress"
 
@@ -67,8 +67,6 @@ TABLES = (EGRESS_REDIRECT, EGRESS)
 DEBOUNCE_S = 0.02
 RESYNC_S = 30.0
 """The resync interval, for changes that cause no event, such as a new host address."""
-HANDOVER_TIMEOUT_S = 0.7
-"""The timeout for egress IP failover during a graceful shutdown. The standby normally needs under 0.3 s."""
 EXPOSE_TIMEOUT_S = 5.0
 """How long the owner of an egress IP waits for an address in a client's subnet."""
 ATTACH_TIMEOUT_S = 60.0
@@ -95,11 +93,16 @@ class BypassDetector:
 
     async def check(self, egress_ips: Mapping[str, IPAddress], attachments: Iterable[ContainerAttachment]) -> None:
         """Check whether each container in `egress_ips` routes through weave, unless a cached result is valid."""
-        now, due = trio.current_time(), dict[str, list[ContainerAttachment]]()
+        now = trio.current_time()
+        due = dict[str, list[ContainerAttachment]]()
         self._results = {container: result for container, result in self._results.items() if container in egress_ips}
-        for item in attachments:
-            if item.container in egress_ips and item.netns and now >= self._results.get(item.container, (0, -inf))[1]:
-                due.setdefault(item.container, []).append(item)
+        for attachment in attachments:
+            if (
+                attachment.container in egress_ips
+                and attachment.netns
+                and now >= self._results.get(attachment.container, (0, -inf))[1]
+            ):
+                due.setdefault(attachment.container, []).append(attachment)
         for container, interfaces in due.items():
             try:
                 results = [await routes_through_weave(interface, egress_ips[container]) for interface in interfaces]
@@ -126,9 +129,16 @@ class Egress:
         remote_endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipController,
     ) -> None:
-        self._mesh, self._me, self._synced, self._datapath, self._vips = mesh, me, synced, datapath, vips
-        self._endpoint_publisher, self._exposure, self._containers = endpoint_publisher, exposure, containers
-        self._remote_endpoints, self._ranges = remote_endpoints, settings.container_ranges
+        self._mesh = mesh
+        self._me = me
+        self._synced = synced
+        self._datapath = datapath
+        self._vips = vips
+        self._endpoint_publisher = endpoint_publisher
+        self._exposure = exposure
+        self._containers = containers
+        self._remote_endpoints = remote_endpoints
+        self._ranges = settings.container_ranges
         self._has_bgp = bool(settings.bgp)
         self._bridge = Bridge(settings.bridge, datapath.bridge_mac, peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()
@@ -213,7 +223,7 @@ class Egress:
             )
         await self._apply_stored(f"the egress rule for {rule.address}")
         await self._vips.wait_for_owners([rule.address])
-        if (report := next((item for item in self.reports() if item["Address"] == str(rule.address)), None)) is None:
+        if (report := next((row for row in self.reports() if row["Address"] == str(rule.address)), None)) is None:
             raise Conflict(f"the egress rule for {rule.address} was removed by a concurrent command")
         report["Problems"] += duplicate_selectors(rule, self._rules.current().values())
         report["Problems"] += request_warnings(
@@ -269,15 +279,10 @@ class Egress:
             self._tables.trigger()
 
     async def shut_down(self) -> None:
-        """Switch the outbound traffic of local containers to the new owners of their egress IPs, before shutdown.
-
-        Wait up to `HANDOVER_TIMEOUT_S` for other hosts to take over those IPs.
-        """
-        used = {client.egress_ip for client in self._clients() if client.endpoint.peer == self._me and client.egress_ip}
-        if not used:
+        """Switch the outbound traffic of local containers to the new owners of their egress IPs, before shutdown."""
+        if not any(client.endpoint.peer == self._me and client.egress_ip for client in self._clients()):
             return
-        with trio.move_on_after(HANDOVER_TIMEOUT_S):
-            await poll_until(lambda: all(self._vips.owner(ip) not in (None, self._me) for ip in used), DEBOUNCE_S)
+        await self._vips.wait_for_shutdown()
         try:
             await self._tables.apply()
         except WeaveError as exc:
@@ -320,9 +325,9 @@ class Egress:
             and not self._synced.is_set()
             and all(self._tables.kernel.table_schema(table) for table in TABLES)
         )
-        found = self._clients() if self._is_used else []
-        self._described = self._state(found) if found or self._rules.current() else None
-        self._requests = vip_requests(self._rules.current().values(), found, self._me)
+        all_clients = self._clients() if self._is_used else []
+        self._described = self._state(all_clients) if all_clients or self._rules.current() else None
+        self._requests = vip_requests(self._rules.current().values(), all_clients, self._me)
         if self._is_frozen:
             self._request_vips()
             return None
@@ -330,36 +335,38 @@ class Egress:
         return [] if self._described is None else egress_tables(self._described, self._bridge)
 
     def _on_applied(self) -> None:
-        before, self._applied = self._applied, self._described
+        before = self._applied
+        self._applied = self._described
         if self._applied is not None:
-            self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_IDENT, "", None))
+            self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_CONTAINER, "", None))
             self._tables.reconciler.trigger_at(trio.current_time() + RESYNC_S)
         elif before is not None:
-            self._endpoint_publisher.withdraw(self._bridge.egress_mac, EGRESS_IDENT, "")
+            self._endpoint_publisher.withdraw(self._bridge.egress_mac, EGRESS_CONTAINER, "")
         self._request_vips()  # only now, so that no host owns an egress IP without the tables
         self._routes.trigger()
 
     def _request_vips(self) -> None:
         self._vips.request(FEATURE, self._requests)
 
-    def _state(self, found: Collection[Client]) -> EgressState:
-        core, owned = self._mesh.core, self._vips.owned()
-        reachable = core.reachable() | {self._me}
+    def _state(self, all_clients: Collection[EgressClient]) -> EgressState:
+        core = self._mesh.core
+        owned = self._vips.owned() | self._vips.kept
 
-        def gateway(client: Client) -> str:
-            owner = None if client.egress_ip is None else self._vips.owner(client.egress_ip)
-            return peer_mac(_MAC_PURPOSE, owner if owner is not None and owner in reachable else self._me)
+        def gateway(client: EgressClient) -> str:
+            # The owner's kernel keeps forwarding while its router restarts. A former owner drops the packets.
+            owner = None if client.egress_ip is None else self._vips.last_owner(client.egress_ip)
+            return peer_mac(_MAC_PURPOSE, owner or self._me)
 
         return EgressState(
             gateways={
-                client.address.ip: gateway(client) for client in found if client.endpoint.peer in (None, self._me)
+                client.address.ip: gateway(client) for client in all_clients if client.endpoint.peer in (None, self._me)
             },
             snat={
                 client.address.ip: client.egress_ip
-                for client in found
+                for client in all_clients
                 if client.egress_ip is not None and client.egress_ip in owned
             },
-            egress_ips={client.address.ip: client.egress_ip for client in found},
+            egress_ips={client.address.ip: client.egress_ip for client in all_clients},
             internal=internal_networks(
                 self._ranges,
                 [*self._endpoint_publisher.local(), *self._remote_endpoints()],
@@ -381,7 +388,9 @@ class Egress:
         if not state.egress_ips and not self._released:
             return None
         external_ips = frozenset(self._vips.requested() - self._requests.keys())
-        return stale_test(state, frozenset(self._released), external_ips)
+        endpoints = [*self._endpoint_publisher.local(), *self._remote_endpoints()]
+        containers = frozenset(address.ip for endpoint in endpoints for address in endpoint.addresses)
+        return stale_test(state, frozenset(self._released), external_ips, containers)
 
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.
@@ -389,24 +398,30 @@ class Egress:
         Give the bridge a gateway IP in the subnet of each container that this host SNATs. Detect local containers
         whose default route bypasses weave.
         """
-        found, owned = self._clients() if self._applied else [], self._vips.owned()
+        all_clients = self._clients() if self._applied else []
+        owned = self._vips.owned()
         with trio.fail_after(EXPOSE_TIMEOUT_S):
-            for subnet in sorted({client.address.network for client in found if client.egress_ip in owned}, key=str):
+            for subnet in sorted(
+                {client.address.network for client in all_clients if client.egress_ip in owned}, key=str
+            ):
                 await self._exposure.gateway(subnet, masquerade=False)
         local = {
             client.endpoint.container: client.egress_ip
-            for client in found
+            for client in all_clients
             if client.endpoint.peer == self._me and client.egress_ip is not None
         }
         await self._bypass.check(local, self._containers.attachments() if local else ())
         if self._bypass.containers:
             self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
 
-    def _clients(self) -> list[Client]:
+    def _clients(self) -> list[EgressClient]:
         """Return the containers on all hosts that must use an egress IP, including those being attached here."""
-        local, now = self._endpoint_publisher.local(), trio.current_time()
+        local = self._endpoint_publisher.local()
+        now = trio.current_time()
         attached = {(endpoint.container, endpoint.interface) for endpoint in local}
-        self._attaching = {key: item for key, item in self._attaching.items() if key not in attached and now < item[1]}
+        self._attaching = {
+            key: pending for key, pending in self._attaching.items() if key not in attached and now < pending[1]
+        }
         return clients(
             self._rules.current().values(),
             [*local, *(endpoint for endpoint, _ in self._attaching.values()), *self._remote_endpoints()],

@@ -5,13 +5,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from weave.addresses import IPAddress
 from weave.api.egress import LABEL, EgressReport, EgressRule
 from weave.api.text.ids import short_id
-from weave.features.egress.state import Client, sort_key
+from weave.features.egress.state import EgressClient, sort_key
 from weave.names import PeerName
 
 
 def egress_reports(
     rules: Iterable[EgressRule],
-    clients: Sequence[Client],
+    clients: Sequence[EgressClient],
     owner_of: Callable[[IPAddress], PeerName | None],
     nicknames: Mapping[PeerName, str],
     me: PeerName,
@@ -27,7 +27,7 @@ def egress_reports(
     def name(peer: PeerName) -> str:
         return nicknames.get(peer) or peer
 
-    def problems(owner: PeerName | None, users: Sequence[Client]) -> Iterator[str]:
+    def problems(owner: PeerName | None, users: Sequence[EgressClient]) -> Iterator[str]:
         if owner is None and users:
             yield "no host owns this egress IP, so the outbound traffic of its containers is dropped"
         for host in sorted({client.endpoint.peer or me for client in users} & {*outdated}):
@@ -40,8 +40,11 @@ def egress_reports(
 
     selectors = {rule.address: [member.text for member in rule.members] for rule in rules}
     reports = []
-    for address in sorted(selectors.keys() | {item.egress_ip for item in clients if item.egress_ip}, key=sort_key):
-        users, owner = [client for client in clients if client.egress_ip == address], owner_of(address)
+    for address in sorted(
+        selectors.keys() | {client.egress_ip for client in clients if client.egress_ip}, key=sort_key
+    ):
+        users = [client for client in clients if client.egress_ip == address]
+        owner = owner_of(address)
         labelled = [LABEL] if any(LABEL in client.endpoint.labels for client in users) else []
         reports.append(
             EgressReport(
@@ -70,8 +73,8 @@ def duplicate_selectors(rule: EgressRule, rules: Iterable[EgressRule]) -> Iterat
         if other.address != rule.address and other.address.version == rule.address.version:
             winner = min(rule.address, other.address, key=sort_key)
             yield from (
-                f"the rule for {other.address} also has the selector {mine.text}, so the selected containers "
+                f"the rule for {other.address} also has the selector {selector.text}, so the selected containers "
                 f"use the lower egress IP, {winner}; remove the selector from one rule"
-                for mine in rule.members
-                if any((mine.labels, mine.subnet) == (item.labels, item.subnet) for item in other.members)
+                for selector in rule.members
+                if any((selector.labels, selector.subnet) == (member.labels, member.subnet) for member in other.members)
             )

@@ -74,7 +74,8 @@ class Bridge:
 
 def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
     """Return the bridge table, which redirects packets to an egress IP's owner, and the inet table, which does SNAT."""
-    redirect_sets, snat_sets = list[NftSet](), list[NftSet]()
+    redirect_sets = list[NftSet]()
+    snat_sets = list[NftSet]()
     for version in IP:
         kind = f"ipv{version}_addr"
         gateways = {ip: mac for ip, mac in state.gateways.items() if ip.version == version}
@@ -113,17 +114,21 @@ def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
 
 
 def stale_test(
-    state: EgressState, former_ips: frozenset[IPAddress], external_ips: frozenset[IPAddress]
+    state: EgressState,
+    former_ips: frozenset[IPAddress],
+    external_ips: frozenset[IPAddress],
+    containers: frozenset[IPAddress],
 ) -> Callable[[NatEntry], bool]:
     """Return the test for conntrack entries whose source is not the one that the tables would choose.
 
     `former_ips` are the egress IPs of earlier tables. Replies from one of the `external_ips` are not egress traffic.
+    Only the entries of known `containers` can be stale: after a restart, a host may not have reported its own yet.
     """
     egress_ips = former_ips.union(filter(None, state.egress_ips.values()))
     exempt = (*NOT_ROUTABLE, *state.internal)
 
     def is_stale(entry: NatEntry) -> bool:
-        if entry.has_zone:  # in transit to another host
+        if entry.has_zone or entry.client not in containers:  # with a zone, it is in transit to another host
             return False
         if entry.source == state.egress_ips.get(entry.client) or entry.source in external_ips:
             return False
@@ -149,7 +154,8 @@ def _per_family(*rules: str) -> list[str]:
 
 
 def _redirect_chains(bridge: Bridge) -> list[Chain]:
-    chains, ports = list[Chain](), f'"{HOST_PREFIX}*"'
+    chains = list[Chain]()
+    ports = f'"{HOST_PREFIX}*"'
     for version, ip in IP.items():
         sent = f"{ip} saddr . {ip} daddr . meta l4proto . th sport . th dport"
         received = f"{ip} daddr . {ip} saddr . meta l4proto . th dport . th sport"
@@ -218,7 +224,8 @@ def _expire_on_close(flow: str, version: int) -> str:
 
 
 def _snat_chains(bridge: Bridge) -> list[Chain]:
-    name, to_internal = f'"{bridge.name}"', "{ip} daddr @internal{v} accept"
+    name = f'"{bridge.name}"'
+    to_internal = "{ip} daddr @internal{v} accept"
     return [
         base_chain(EGRESS, chain, rules)
         for chain, rules in {

@@ -17,7 +17,7 @@ _REQUEST = VipRequest("what containers send outside", allows_bgp=False)
 
 
 @dataclass(frozen=True, slots=True)
-class Client:
+class EgressClient:
     """One address of a container that must use an egress IP."""
 
     endpoint: Endpoint
@@ -26,13 +26,16 @@ class Client:
     """None if the container has no egress IP of this IP version. Its outbound traffic is then dropped."""
 
 
-def clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[Client]:
+def clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[EgressClient]:
     """Return the addresses of all containers that must use an egress IP."""
-    rules, found = tuple(rules), list[Client]()
+    rules = tuple(rules)
+    selected = list[EgressClient]()
     for endpoint in endpoints:
         if endpoint.container != EXPOSE_IDENT and (by_version := egress_ips(rules, endpoint)) is not None:
-            found += [Client(endpoint, address, by_version.get(address.version)) for address in endpoint.addresses]
-    return found
+            selected += [
+                EgressClient(endpoint, address, by_version.get(address.version)) for address in endpoint.addresses
+            ]
+    return selected
 
 
 def egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPAddress] | None:
@@ -53,11 +56,13 @@ def egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPA
     return {address.version: address for address in sorted(chosen, key=sort_key, reverse=True)}
 
 
-def vip_requests(rules: Iterable[EgressRule], found: Iterable[Client], me: PeerName) -> dict[IPAddress, VipRequest]:
+def vip_requests(
+    rules: Iterable[EgressRule], all_clients: Iterable[EgressClient], me: PeerName
+) -> dict[IPAddress, VipRequest]:
     """Return a VIP request for each egress IP that an egress rule or a container's label specifies."""
     requests = {rule.address: replace(_REQUEST, owners=rule.owners) for rule in rules}
     hosts: dict[IPAddress, set[PeerName]] = {}
-    for client in found:
+    for client in all_clients:
         if client.egress_ip is not None:
             hosts.setdefault(client.egress_ip, set()).add(client.endpoint.peer or me)
     return requests | {
@@ -77,7 +82,7 @@ def internal_networks(
 
     `addresses` are this host's addresses and the VIPs.
     """
-    advertised = (parse_address(word) for peer in peers for word in peer.addresses if is_address(word))
+    advertised = (parse_address(text) for peer in peers for text in peer.addresses if is_address(text))
     connected = (address for view in connections if (address := host_of(view.address)) is not None)
     return frozenset(
         [

@@ -18,12 +18,12 @@ from weave.api.text.ids import short_id
 from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendTracker
 from weave.features.balancing.conntrack import end_stale_connections
-from weave.features.balancing.content import EMPTY, Changes
+from weave.features.balancing.frontend_table import EMPTY, Changes
 from weave.features.balancing.host_table import HostTable
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import Assignment, assign, assign_all, keep_unreported
-from weave.features.services.balancing import Hosts, client_pools, external_pools, internal_pools, pools_within
+from weave.features.services.balancing import UsableHosts, client_pools, external_pools, internal_pools, pools_within
 from weave.features.services.namespaces import Client, in_each
 from weave.features.services.state import ServiceState
 from weave.features.services.tables import ClientTables
@@ -34,11 +34,11 @@ log = logging.getLogger("weave.services")
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class PoolInputs:
     """The host and mesh state from which the backend pools of all services are computed."""
 
-    hosts: Hosts
-    routed: Hosts | None
+    hosts: UsableHosts
+    routed: UsableHosts | None
     """The hosts whose backends serve routed clients; None if this host is not exposed."""
     host: Client
     """This host as a client."""
@@ -59,35 +59,40 @@ class ClientBalancer:
 
         `containers` returns the local containers. `container_addresses` returns the IPs of all reachable containers.
         """
-        self._state, self._containers, self._container_addresses = state, containers, container_addresses
+        self._state = state
+        self._containers = containers
+        self._container_addresses = container_addresses
         self.tables = ClientTables()
         self.host = HostTable("services-host", SERVICES, impact="processes of this host cannot reach services")
         self.inbound = HostTable(
             "services-inbound", INBOUND, impact="routed clients cannot reach services through this host"
         )
         self.backends = BackendTracker()
-        self._situation: Situation | None = None
-        self._all_pools, self._host_pools, self._routed_pools = PoolRegistry(), PoolRegistry(), PoolRegistry()
+        self._inputs: PoolInputs | None = None
+        self._all_pools = PoolRegistry()
+        self._host_pools = PoolRegistry()
+        self._routed_pools = PoolRegistry()
         self._container_pools: dict[frozenset[IPNetwork], PoolRegistry] = {}
         """The pools of the containers that are in the same subnets."""
         self._reported: set[bytes] = set()
         """The backends that have been reported since this router started, until all hosts have reported."""
         self._lock = trio.Lock()
 
-    def update(self, names: Iterable[str], situation: Situation) -> None:
-        """Recompute the backend pools of these services. Pass all services if `situation` has changed."""
-        before, self._situation = self._situation, situation
+    def update(self, names: Iterable[str], inputs: PoolInputs) -> None:
+        """Recompute the backend pools of these services. Pass all services if `inputs` has changed."""
+        before = self._inputs
+        self._inputs = inputs
         for name in names:
-            self._update_service(name, situation)
+            self._update_service(name, inputs)
         changes = self._host_pools.take_changes()
-        if before is not None and (before.host, before.is_complete) != (situation.host, situation.is_complete):
+        if before is not None and (before.host, before.is_complete) != (inputs.host, inputs.is_complete):
             changes = {**changes, **self._host_pools.pools}
         self.backends.update(self._all_pools.take_changes())
         try:
-            self.host.update(self._assign(situation.host, changes, self.host.frontends))
+            self.host.update(self._assign(inputs.host, changes, self.host.frontends))
         finally:
             self.inbound.update(assign_all(self._routed_pools.take_changes()))
-        if situation.is_complete and before is not None and not before.is_complete:
+        if inputs.is_complete and before is not None and not before.is_complete:
             self.tables.invalidate()
             self._reported.clear()
             self.backends.request_scan()
@@ -113,42 +118,43 @@ class ClientBalancer:
             await self.tables.track(clients, is_complete=False)
             await self.tables.apply({client: self._changes(client, {}) for client in clients})
 
-    def _update_service(self, name: str, situation: Situation) -> None:
-        service, backends, hosts = self._state.definitions.get(name), self._state.backends(name), situation.hosts
+    def _update_service(self, name: str, inputs: PoolInputs) -> None:
+        service = self._state.definitions.get(name)
+        backends = self._state.backends(name)
+        hosts = inputs.hosts
         if service is None:
             imported = self._state.imported.get(name, {})
             self._all_pools.set(name, imported)
             self._routed_pools.set(name, {})
-            for subnets, registry in ((situation.host.subnets, self._host_pools), *self._container_pools.items()):
+            for subnets, registry in ((inputs.host.subnets, self._host_pools), *self._container_pools.items()):
                 registry.set(name, pools_within(imported, subnets))
             return
-        if not situation.is_complete:
+        if not inputs.is_complete:
             self._reported.update(
-                item.address.packed
-                for peer, items in backends.items()
+                backend.address.packed
+                for peer, host_backends in backends.items()
                 if peer in hosts.reachable or peer in hosts.recent
-                for item in items
+                for backend in host_backends
             )
         self._all_pools.set(name, internal_pools(service, backends, hosts) | external_pools(service, backends, hosts))
         self._host_pools.set(
-            name, client_pools(service, situation.host.subnets, backends, hosts, has_external_ips=False)
+            name, client_pools(service, inputs.host.subnets, backends, hosts, has_external_ips=False)
         )  # the table weave_outside has these
         self._routed_pools.set(
-            name,
-            {} if situation.routed is None else internal_pools(service, backends, situation.routed, prefer_local=True),
+            name, {} if inputs.routed is None else internal_pools(service, backends, inputs.routed, prefer_local=True)
         )
         for subnets, registry in self._container_pools.items():
             registry.set(name, client_pools(service, subnets, backends, hosts, has_external_ips=True))
 
     def _pools_in(self, subnets: frozenset[IPNetwork]) -> PoolRegistry:
         if subnets not in self._container_pools:
-            assert self._situation is not None
+            assert self._inputs is not None
             registry = self._container_pools[subnets] = PoolRegistry()
             for name, service in self._state.services().items():
                 registry.set(
                     name,
                     client_pools(
-                        service, subnets, self._state.backends(name), self._situation.hosts, has_external_ips=True
+                        service, subnets, self._state.backends(name), self._inputs.hosts, has_external_ips=True
                     ),
                 )
             for name, imported in self._state.imported.items():
@@ -164,19 +170,19 @@ class ClientBalancer:
 
     def _assign(self, client: Client, changes: PoolChanges, before: Assignments) -> Changes:
         def assignment(frontend: Frontend, pool: Pool) -> Assignment:
-            if pool.backends or self._situation is None or self._situation.is_complete:
+            if pool.backends or self._inputs is None or self._inputs.is_complete:
                 return assign(pool, client.source(frontend.address))
             return keep_unreported(pool, client.source(frontend.address), before.get(frontend, EMPTY), self._reported)
 
         return {frontend: None if pool is None else assignment(frontend, pool) for frontend, pool in changes.items()}
 
     async def _end_stale_connections(self) -> None:
-        assert self._situation is not None
-        destinations = self.backends.take_scan(self._container_addresses, is_complete=self._situation.is_complete)
+        assert self._inputs is not None
+        destinations = self.backends.take_scan(self._container_addresses, is_complete=self._inputs.is_complete)
         if destinations is None:
             return
         results = await in_each(
-            [self._situation.host, *self.tables.clients],
+            [self._inputs.host, *self.tables.clients],
             lambda _client, netlink: end_stale_connections(netlink, destinations),
         )
         for client, result in results.items():

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.balancing.pools import Frontend, Pool, Pools, Target
-from weave.features.services.gossip import Backend, Service, State
+from weave.features.services.gossip import Backend, BackendState, Service
 from weave.names import PeerName
 
 Backends = Mapping[PeerName, Sequence[Backend]]
 
 
 @dataclass(frozen=True, slots=True)
-class Hosts:
+class UsableHosts:
     """The hosts whose backends this host may use: the reachable hosts, and those that just became unreachable."""
 
     me: PeerName
@@ -23,15 +23,19 @@ class Hosts:
     the router on such a host is probably restarting, and its containers still run."""
 
 
-def candidates(backends: Backends, network: IPNetwork, hosts: Hosts, *, prefer_local: bool) -> list[IPAddress]:
+def candidates(backends: Backends, network: IPNetwork, hosts: UsableHosts, *, prefer_local: bool) -> list[IPAddress]:
     """Return the sorted backends in a subnet that are eligible for new connections from this host."""
     up = {
-        peer: [item.address for item in items if item.state == State.UP and item.address in network]
-        for peer, items in backends.items()
+        peer: [
+            backend.address
+            for backend in host_backends
+            if backend.state == BackendState.UP and backend.address in network
+        ]
+        for peer, host_backends in backends.items()
     }
     for peers in ([hosts.me] if prefer_local else [], hosts.reachable, hosts.recent):
-        if found := [address for peer in up if peer in peers for address in up[peer]]:
-            return sorted(found, key=int)
+        if addresses := [address for peer in up if peer in peers for address in up[peer]]:
+            return sorted(addresses, key=int)
     return []
 
 
@@ -40,7 +44,7 @@ def pools(
     vip: IPAddress,
     networks: Sequence[IPNetwork],
     backends: Backends,
-    hosts: Hosts,
+    hosts: UsableHosts,
     *,
     prefer_local: bool = False,
 ) -> dict[Frontend, Pool]:
@@ -52,15 +56,15 @@ def pools(
         for address in candidates(backends, network, hosts, prefer_local=prefer_local or spec.prefers_local)
     ]
     known = [
-        item
-        for peer, items in backends.items()
+        backend
+        for peer, host_backends in backends.items()
         if peer in hosts.reachable or peer in hosts.recent
-        for item in items
-        if any(item.address in network for network in networks)
+        for backend in host_backends
+        if any(backend.address in network for network in networks)
     ]
-    standby = {item.address for item in known if item.state == State.UP}.difference(ready)
-    draining = [item.address for item in known if item.state != State.UP]
-    masqueraded = frozenset(item.address for item in known if item.is_masqueraded)
+    standby = {backend.address for backend in known if backend.state == BackendState.UP}.difference(ready)
+    draining = [backend.address for backend in known if backend.state != BackendState.UP]
+    masqueraded = frozenset(backend.address for backend in known if backend.is_masqueraded)
 
     def targets(addresses: Iterable[IPAddress], port: int) -> Iterable[Target]:
         return (Target(address, port) for address in addresses)
@@ -78,7 +82,7 @@ def pools(
 
 
 def internal_pools(
-    service: Service, backends: Backends, hosts: Hosts, *, prefer_local: bool = False
+    service: Service, backends: Backends, hosts: UsableHosts, *, prefer_local: bool = False
 ) -> dict[Frontend, Pool]:
     """Return the backend pools of all service IPs. Each pool is limited to its service IP's subnet."""
     return {
@@ -90,30 +94,36 @@ def internal_pools(
     }
 
 
-def external_pools(service: Service, backends: Backends, hosts: Hosts) -> dict[Frontend, Pool]:
+def external_pools(service: Service, backends: Backends, hosts: UsableHosts) -> dict[Frontend, Pool]:
     """Return the backend pools of all external IPs. Each pool spans all subnets of the same IP version."""
     return {
         frontend: pool
         for vip in service.external_ips
         for frontend, pool in pools(
-            service, vip, [item.network for item in service.addresses if item.version == vip.version], backends, hosts
+            service,
+            vip,
+            [address.network for address in service.addresses if address.version == vip.version],
+            backends,
+            hosts,
         ).items()
     }
 
 
-def pools_within(found: Pools, subnets: Iterable[IPNetwork]) -> dict[Frontend, Pool]:
+def pools_within(all_pools: Pools, subnets: Iterable[IPNetwork]) -> dict[Frontend, Pool]:
     """Return the backend pools of the frontends that are in a client's subnets."""
-    return {frontend: pool for frontend, pool in found.items() if any(frontend.address in item for item in subnets)}
+    return {
+        frontend: pool for frontend, pool in all_pools.items() if any(frontend.address in subnet for subnet in subnets)
+    }
 
 
 def client_pools(
-    service: Service, subnets: Iterable[IPNetwork], backends: Backends, hosts: Hosts, *, has_external_ips: bool
+    service: Service, subnets: Iterable[IPNetwork], backends: Backends, hosts: UsableHosts, *, has_external_ips: bool
 ) -> dict[Frontend, Pool]:
     """Return the backend pools for a client, limited to the backends in the client's subnets."""
-    found: dict[Frontend, Pool] = {}
+    by_frontend: dict[Frontend, Pool] = {}
     for address in service.addresses:
         if any(address.ip in subnet for subnet in subnets):
             for vip in (address.ip, *(service.external_ips if has_external_ips else ())):
                 if vip.version == address.version:
-                    found |= pools(service, vip, [address.network], backends, hosts)
-    return found
+                    by_frontend |= pools(service, vip, [address.network], backends, hosts)
+    return by_frontend

@@ -15,7 +15,8 @@ Settings = dict[str, tuple[str, str]]
 
 def describe_changes(before: Service, after: Service) -> list[str]:
     """Return one sentence for each setting that differs between two definitions of a service."""
-    new, changes = _settings(after), []
+    new = _settings(after)
+    changes = []
     for name, (value, options) in _settings(before).items():
         new_value, new_options = new[name]
         if value != new_value:
@@ -26,7 +27,8 @@ def describe_changes(before: Service, after: Service) -> list[str]:
 
 
 def _settings(service: Service) -> Settings:
-    spec, check = service.spec, service.spec.check
+    spec = service.spec
+    check = service.spec.check
     ports = ",".join(map(str, sorted(spec.ports)))
     return {
         "ports": (ports, ports),

@@ -38,17 +38,18 @@ from weave.controllers.synced import Synced
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Pools
 from weave.features.services import findings
-from weave.features.services.balancer import ClientBalancer, Situation
-from weave.features.services.balancing import Hosts
+from weave.features.services.balancer import ClientBalancer, PoolInputs
+from weave.features.services.balancing import UsableHosts
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import Drains
 from weave.features.services.external_ips import ExternalIps
-from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, Service, State
+from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
 from weave.features.services.local_backends import LocalBackends
 from weave.features.services.namespaces import Client, clients_of
-from weave.features.services.registry import Registry, Reserve
+from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
+from weave.features.services.sockets import count_connections, established_sockets
 from weave.features.services.state import ServiceState
 from weave.features.vip.feature import Vips
 from weave.hooks import AsyncHook, Hook
@@ -96,14 +97,17 @@ class Services:
 
         `joined_addresses` returns the IPs of the reachable containers of joined clusters.
         """
-        self._mesh, self._me, self._synced, self._datapath, self._ipam = mesh, me, synced, datapath, ipam
-        self._name_registrar, self._exposure, self._containers, self._endpoints = (
-            name_registrar,
-            exposure,
-            containers,
-            endpoints,
-        )
-        self._vips, self._state = vips, ServiceState()
+        self._mesh = mesh
+        self._me = me
+        self._synced = synced
+        self._datapath = datapath
+        self._ipam = ipam
+        self._name_registrar = name_registrar
+        self._exposure = exposure
+        self._containers = containers
+        self._endpoints = endpoints
+        self._vips = vips
+        self._state = ServiceState()
         self.on_changed = Hook[[]]()
         """Called when the result of `local_services` may have changed."""
         self.wait_for_imports = AsyncHook[[]]()
@@ -113,13 +117,15 @@ class Services:
         )
         self._backends = GossipTable(mesh, me, BACKENDS, self._state.backend_table, self._services_changed)
         self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.container_ranges)
-        self._registry = Registry(self._state, self._definitions, me, address_manager, reserve, self._external_ips)
+        self._registry = ServiceRegistry(
+            self._state, self._definitions, me, address_manager, reserve, self._external_ips
+        )
         self._balancer = ClientBalancer(
             self._state,
             lambda: clients_of(containers.attachments()),
             lambda: {*self._container_addresses(), *joined_addresses()},
         )
-        self._situation: tuple[Situation, frozenset[PeerName]] | None = None
+        self._inputs: tuple[PoolInputs, frozenset[PeerName]] | None = None
         """The situation and the failed VIP owners at the last pass."""
         self._changed: set[str] = set()
         """The services whose pools must be recomputed."""
@@ -154,9 +160,14 @@ class Services:
             resync_s=COMPACT_INTERVAL_S,
             impact="unused service IPs are not released",
         )
+        self._subscribe(vips, exposure)
+
+    def _subscribe(self, vips: Vips, exposure: HostExposure) -> None:
         vips.controller.subscribe(self._sync.trigger)
         vips.drain.on_changed.subscribe(self.drain_host)
         vips.drain.services.subscribe(self.reports)
+        vips.drain.count_backend_connections.subscribe(self._count_backend_connections)
+        vips.controller.handover.on_incoming.subscribe(self._balancer.inbound.await_handover)
         exposure.on_addresses.subscribe(lambda _addresses: self.containers_changed())
 
     @property
@@ -246,8 +257,10 @@ class Services:
         services = self._state.services() if name is None else self._state.subset([name])
         if not services:
             return []
-        containers = {item.ip: endpoint.container for endpoint in self._endpoints() for item in endpoint.addresses}
-        vips = self._vips.controller.reports() if any(item.external_ips for item in services.values()) else []
+        containers = {
+            address.ip: endpoint.container for endpoint in self._endpoints() for address in endpoint.addresses
+        }
+        vips = self._vips.controller.reports() if any(service.external_ips for service in services.values()) else []
         return service_reports(
             self._state,
             services,
@@ -277,18 +290,18 @@ class Services:
         services = [
             self._state.definitions.get(name)
             for name, backends in self._state.backend_table.published_by(self._me).items()
-            if any(backend.state == State.DRAINING for backend in backends)
+            if any(backend.state == BackendState.DRAINING for backend in backends)
         ]
         return frozenset(
             address
             for service in filter(None, services)
-            for address in (*service.external_ips, *(item.ip for item in service.addresses))
+            for address in (*service.external_ips, *(service_ip.ip for service_ip in service.addresses))
         )
 
     def local_services(self) -> dict[str, tuple[Service, list[IPAddress]]]:
         """Return the services that have a backend on this host, each with the local backends that are up."""
         return {
-            name: (service, [item.address for item in self._published[name] if item.state == State.UP])
+            name: (service, [backend.address for backend in self._published[name] if backend.state == BackendState.UP])
             for name, service in self._state.subset(self._published).items()
         }
 
@@ -329,7 +342,7 @@ class Services:
         for name in names if self._name_registrar.enabled else ():
             service = self._state.definitions.get(name)
             self._name_registrar.record_store.serve_name(
-                name, [] if service is None else [item.ip for item in service.addresses]
+                name, [] if service is None else [address.ip for address in service.addresses]
             )
         self._unselected.update(names)
         self._selection.trigger()
@@ -375,14 +388,15 @@ class Services:
 
     async def _select_backends(self) -> None:
         """Recompute which local containers are backends of which services, omitting containers being detached."""
-        names, self._unselected = self._unselected, set()
+        names = self._unselected
+        self._unselected = set()
         services = self._state.subset(names)
         announced = self._container_addresses() if services else ()
         attachments = (
             [
-                item
-                for item in self._containers.attachments()
-                if any(address.ip in announced for address in item.addresses)
+                attachment
+                for attachment in self._containers.attachments()
+                if any(address.ip in announced for address in attachment.addresses)
             ]
             if services
             else []
@@ -415,24 +429,29 @@ class Services:
                 self._is_ready.set()
 
     async def _update_tables(self) -> None:
-        hosts, failed, now = self._hosts(), self._vips.controller.failed_peers(), trio.current_time()
-        routed = hosts if self._exposure.is_gateway else Hosts(self._me, frozenset({self._me}))  # cannot masquerade
-        situation = Situation(
+        hosts = self._hosts()
+        failed = self._vips.controller.failed_peers()
+        now = trio.current_time()
+        routed = (
+            hosts if self._exposure.is_gateway else UsableHosts(self._me, frozenset({self._me}))
+        )  # cannot masquerade
+        inputs = PoolInputs(
             hosts,
             routed if self._exposure.is_exposed else None,
             Client("", "", "", tuple(self._datapath.bridge_addresses())),
             self._has_all_backends(),
         )
-        names, self._changed = self._changed, set()
-        if self._situation != (situation, failed):
-            self._situation = situation, failed
+        names = self._changed
+        self._changed = set()
+        if self._inputs != (inputs, failed):
+            self._inputs = inputs, failed
             names.update(self._state.definitions.all_keys(), self._state.imported)
         for name in names:
             since = self._down_since.pop(name, now)
             if self._state.definitions.get(name) and hosts.reachable.isdisjoint(self._state.serving_hosts(name)):
                 self._down_since[name] = since
         self._external_ips.update(names, hosts, failed)
-        self._balancer.update(names, situation)
+        self._balancer.update(names, inputs)
         await self._balancer.apply()
         self._schedule_repair()
         if self._balancer.tables.load_error is not None:
@@ -459,9 +478,9 @@ class Services:
         self._select_all()
         self._sync.trigger()
 
-    def _hosts(self) -> Hosts:
+    def _hosts(self) -> UsableHosts:
         reachable = self._peers.reachable
-        return Hosts(self._me, reachable | {self._me}, self._peers.update(reachable, trio.current_time()))
+        return UsableHosts(self._me, reachable | {self._me}, self._peers.update(reachable, trio.current_time()))
 
     def _has_all_backends(self) -> bool:
         """Return whether all hosts that own IP ranges have reported their backends, or the wait has timed out."""
@@ -480,6 +499,20 @@ class Services:
         return {name.partition(".")[0] for name in names}
 
     # --- status --------------------------------------------------------------------------------------------------
+
+    async def _count_backend_connections(self) -> dict[str, int]:
+        """Count the established TCP connections of this host's backends, by service."""
+        backends = {backend.address for backends in self._published.values() for backend in backends}
+        containers = [
+            client
+            for client in clients_of(self._containers.attachments())
+            if any(address.ip in backends for address in client.addresses)
+        ]
+        sockets = await established_sockets(containers)
+        return {
+            name: count_connections(service, self._published.get(name, ()), sockets)
+            for name, service in self._state.subset(self._published).items()
+        }
 
     def _warnings(self) -> Iterable[str]:
         reports = self.reports()
@@ -511,8 +544,8 @@ class Services:
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():
-            counts = Counter(item.state for items in self._state.backends(name).values() for item in items)
-            for state in State:
+            counts = Counter(backend.state for backends in self._state.backends(name).values() for backend in backends)
+            for state in BackendState:
                 yield Sample(
                     "weave_service_containers",
                     "Backends of a service by state, on all hosts.",

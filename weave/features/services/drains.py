@@ -21,7 +21,7 @@ from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.errors import LocalError, RemoteError
 from weave.features.services.compatibility import HAS_SERVICES_V2
-from weave.features.services.gossip import DRAINS, State
+from weave.features.services.gossip import DRAINS, BackendState
 from weave.features.services.state import ServiceState
 from weave.logs import fields
 from weave.mesh.service import MeshService
@@ -38,26 +38,26 @@ CONFIRM_POLL_S = 0.02
 MAX_LISTED = 5
 
 
-def find_container(service: str, word: str, containers: Mapping[str, Collection[str]]) -> str:
-    """Resolve `word` (an ID, a name, an IP address or an ID prefix) to exactly one container, and return its ID.
+def find_container(service: str, selector: str, containers: Mapping[str, Collection[str]]) -> str:
+    """Resolve `selector` (an ID, a name, an IP address or an ID prefix) to exactly one container, and return its ID.
 
     `containers` maps each container ID to the container's names and IP addresses.
     """
-    if word in containers:
-        return word
-    found = sorted(container for container, aliases in containers.items() if word.lower() in aliases) or sorted(
-        container for container in containers if word and container.startswith(word)
+    if selector in containers:
+        return selector
+    matches = sorted(container for container, aliases in containers.items() if selector.lower() in aliases) or sorted(
+        container for container in containers if selector and container.startswith(selector)
     )
-    if not found:
+    if not matches:
         raise NotFound(
-            f"the service {service} has no backend {word[:80]!r}; to list its backends, run `weave service ls`"
+            f"the service {service} has no backend {selector[:80]!r}; to list its backends, run `weave service ls`"
         )
-    if len(found) > 1:
+    if len(matches) > 1:
         raise Conflict(
-            f"{word[:80]!r} matches {len(found)} backends of the service {service}; specify one container "
-            f"ID, such as {', '.join(map(short_id, found[:MAX_LISTED]))}"
+            f"{selector[:80]!r} matches {len(matches)} backends of the service {service}; specify one container "
+            f"ID, such as {', '.join(map(short_id, matches[:MAX_LISTED]))}"
         )
-    return found[0]
+    return matches[0]
 
 
 class Drains:
@@ -73,13 +73,11 @@ class Drains:
         endpoints: Callable[[], Iterable[Endpoint]],
         on_changed: Callable[[], None],
     ) -> None:
-        self._state, self._mesh, self._me, self._name_registrar, self._endpoints = (
-            state,
-            mesh,
-            me,
-            name_registrar,
-            endpoints,
-        )
+        self._state = state
+        self._mesh = mesh
+        self._me = me
+        self._name_registrar = name_registrar
+        self._endpoints = endpoints
         self._drains = LwwMap[tuple[str, str], bool]()
         self.replica = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: on_changed())
         self.is_host_drained = False
@@ -93,29 +91,29 @@ class Drains:
         """Return whether a local container is drained as a backend of a service."""
         return self.is_host_drained or bool(self._drains.get((service, container)))
 
-    async def set(self, service: str, word: str, *, is_drained: bool) -> None:
+    async def set(self, service: str, selector: str, *, is_drained: bool) -> None:
         """Drain or undrain a backend. Wait until the change is stored and the backend's host has applied it."""
         if self._state.definitions.get(check_name(service)) is None:
             raise NotFound(f"there is no service {service}; to list the services, run `weave service ls`")
-        owners = {item.ip: endpoint.container for endpoint in self._endpoints() for item in endpoint.addresses}
+        owners = {address.ip: endpoint.container for endpoint in self._endpoints() for address in endpoint.addresses}
         backends = [
-            (peer, item.address)
-            for peer, items in self._state.backends(service).items()
-            for item in items
-            if item.address in owners
+            (peer, backend.address)
+            for peer, host_backends in self._state.backends(service).items()
+            for backend in host_backends
+            if backend.address in owners
         ]
         aliases: dict[str, set[str]] = {
             container: set() for name, container in self._drains.current() if name == service and not is_drained
         }  # the container may be stopped
         for _, address in backends:
             aliases.setdefault(owners[address], set()).update(self._aliases(address))
-        container = find_container(service, word, aliases)
+        container = find_container(service, selector, aliases)
         selected = [(peer, address) for peer, address in backends if owners[address] == container]
         if is_drained:
-            self._check_supported(word, {peer for peer, _ in selected})
+            self._check_supported(selector, {peer for peer, _ in selected})
         if bool(self._drains.get((service, container))) != is_drained:
             if is_drained:
-                await self._make_room({*owners.values()})
+                await self._evict_if_full({*owners.values()})
             await self.replica.put((service, container), is_drained or None)
             log.info(
                 "backend drained" if is_drained else "backend drain undone",
@@ -148,16 +146,16 @@ class Drains:
         )
         return [str(address), *names, *(name.partition(".")[0] for name in names)]
 
-    def _check_supported(self, word: str, hosts: Collection[PeerName]) -> None:
+    def _check_supported(self, selector: str, hosts: Collection[PeerName]) -> None:
         for peer in self._mesh.core.peers():
             if peer.name in hosts and peer.name != self._me and HAS_SERVICES_V2 not in peer.features:
                 host = self._nickname(peer.name)
                 raise Conflict(
-                    f"cannot drain {word}: the weave version on its host {host} cannot drain backends; "
+                    f"cannot drain {selector}: the weave version on its host {host} cannot drain backends; "
                     f"upgrade weave on {host}"
                 )
 
-    async def _make_room(self, running: Collection[str]) -> None:
+    async def _evict_if_full(self, running: Collection[str]) -> None:
         drains = sorted(self._drains.current())
         if len(drains) < MAX_DRAINS:
             return
@@ -169,11 +167,11 @@ class Drains:
 
     async def _confirm(self, service: str, peer: PeerName, address: IPAddress, *, is_drained: bool) -> None:
         """Wait until a backend's host gossips that it applied a drain or undrain; on timeout raise `RemoteError`."""
-        outdated = State.UP if is_drained else State.DRAINING
+        outdated = BackendState.UP if is_drained else BackendState.DRAINING
         with trio.move_on_after(CONFIRM_TIMEOUT_S):
             while any(  # noqa: ASYNC110 - a rare, bounded wait
-                (item.address, item.state) == (address, outdated)
-                for item in self._state.backends(service).get(peer, ())
+                (backend.address, backend.state) == (address, outdated)
+                for backend in self._state.backends(service).get(peer, ())
             ):
                 await trio.sleep(CONFIRM_POLL_S)
             return

@@ -7,7 +7,7 @@ from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceSpec
 from weave.errors import LocalError
-from weave.features.services.balancing import Hosts, external_pools
+from weave.features.services.balancing import UsableHosts, external_pools
 from weave.features.services.gossip import Service
 from weave.features.services.state import ServiceState
 from weave.features.vip.election import VipRequest, merged
@@ -25,8 +25,11 @@ class ExternalIps:
     def __init__(
         self, state: ServiceState, vips: Vips, external_range: AddressRanges, container_ranges: Iterable[IPNetwork]
     ) -> None:
-        self._state, self._vips, self._dnat = state, vips.controller, vips.dnat
-        self._range, self._container_ranges = external_range, tuple(container_ranges)
+        self._state = state
+        self._vips = vips.controller
+        self._dnat = vips.dnat
+        self._range = external_range
+        self._container_ranges = tuple(container_ranges)
         self._names: set[str] = set()
         """The services that have external IPs."""
         self._dnat.expect(SOURCE)
@@ -34,7 +37,8 @@ class ExternalIps:
     async def allocate(self, spec: ServiceSpec) -> tuple[IPAddress, ...]:
         """Return the external IPs for a new or changed service; raise `LocalError` if they are not available."""
         present = self._state.definitions.get(spec.name)
-        current, addresses = () if present is None else present.external_ips, [*_explicit(spec)]
+        current = () if present is None else present.external_ips
+        addresses = [*_explicit(spec)]
         for address in addresses:
             self._check(spec, address)
             if address not in current:
@@ -44,9 +48,9 @@ class ExternalIps:
             addresses += [address for address in current if address not in explicit] or await self._from_range()
         return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
 
-    def update(self, names: Collection[str], hosts: Hosts, failed: frozenset[PeerName]) -> None:
+    def update(self, names: Collection[str], hosts: UsableHosts, failed: frozenset[PeerName]) -> None:
         """Update the backend pools and VIP requests of these services, excluding backends on `failed` hosts."""
-        hosts = Hosts(hosts.me, hosts.reachable - failed, hosts.recent | (hosts.reachable & failed))
+        hosts = UsableHosts(hosts.me, hosts.reachable - failed, hosts.recent | (hosts.reachable & failed))
         services = {name: service for name, service in self._state.subset(names).items() if service.external_ips}
         removed = self._names.intersection(names).difference(services)
         for name in removed:
@@ -125,4 +129,4 @@ def _vip_request(service: Service, serving_hosts: frozenset[PeerName]) -> VipReq
 
 def _explicit(spec: ServiceSpec) -> tuple[IPAddress, ...]:
     """Return the external IPs that the operator specified by address."""
-    return tuple(parse_address(word) for word in spec.external_ips if word != ANY)
+    return tuple(parse_address(text) for text in spec.external_ips if text != ANY)

@@ -43,11 +43,12 @@ def explain(
     `outdated` are the peers whose router is too old to support services.
     """
     for service in (row for row in services if str(destination) in _addresses(row)):
-        name, healthy = service["Name"], _healthy(service, destination.version)
+        name = service["Name"]
+        healthy = _healthy(service, destination.version)
         if not healthy:
             rows = [row for row in service["Backends"] if ip_address(row["Address"]).version == destination.version]
-            found = _down({**service, "Backends": rows}) if rows else _empty(service)
-            yield as_step({**found, "State": BROKEN})
+            finding = _down({**service, "Backends": rows}) if rows else _empty(service)
+            yield as_step({**finding, "State": BROKEN})
         elif client is None or (client["ContainerID"] == EXPOSE and str(destination) not in service["Addresses"]):
             continue  # a host DNATs an external IP to the backends of all subnets
         elif client["Peer"] in outdated:
@@ -61,11 +62,11 @@ def _other_subnet(
 ) -> Iterator[StepReport]:
     """Yield a failed `weave check` step if none of the client's subnets has both a service IP and a healthy backend."""
     subnets = [ip_interface(text).network for text in client["Addresses"]]
-    served = [subnet for subnet in subnets if any(ip_address(text) in subnet for text in service["Addresses"])]
-    if not any(address in subnet for subnet in served for address in healthy):
+    with_service_ip = [subnet for subnet in subnets if any(ip_address(text) in subnet for text in service["Addresses"])]
+    if not any(address in subnet for subnet in with_service_ip for address in healthy):
         yield codes.SERVICE_IN_OTHER_SUBNET.step(
             service=service["Name"],
-            missing="healthy backend" if served else "service IP",
+            missing="healthy backend" if with_service_ip else "service IP",
             subnets=", ".join(map(str, subnets)),
         )
 
@@ -75,8 +76,8 @@ def _addresses(service: ServiceReport) -> list[str]:
 
 
 def _healthy(service: ServiceReport, version: int) -> tuple[IPAddress, ...]:
-    found = (ip_address(row["Address"]) for row in service["Backends"] if row["State"] == "up")
-    return tuple(address for address in found if address.version == version)
+    addresses = (ip_address(row["Address"]) for row in service["Backends"] if row["State"] == "up")
+    return tuple(address for address in addresses if address.version == version)
 
 
 def service_findings(services: Iterable[ServiceReport]) -> Iterator[FindingReport]:

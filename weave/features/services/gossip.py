@@ -61,7 +61,7 @@ DRAINING_REASON = "draining"
 """The reason that older routers show for a draining backend, which they receive as down."""
 
 
-class State(IntEnum):
+class BackendState(IntEnum):
     """The health of a backend. Only backends that are up get new connections."""
 
     STARTING = 0
@@ -86,7 +86,7 @@ class Backend:
     """One address of a container that is selected by a service."""
 
     address: IPAddress
-    state: State
+    state: BackendState
     reason: str = ""
     is_masqueraded: bool = False
     """Whether the container's default route bypasses weave, so that external clients must be masqueraded."""
@@ -120,8 +120,11 @@ def encode_definition(entry: Versioned[Service]) -> bytes:
 
 def fallback_ports(ports: Sequence[ServicePort]) -> list[ServicePort]:
     """Return the port list for older routers, with port ranges expanded to at most `MAX_PORTS` single ports."""
-    further = (each.select(port) for each in ports for port in range(each.port + 1, each.last + 1))
-    return [*(replace(each, count=1) for each in ports), *islice(filter(None, further), MAX_PORTS - len(ports))]
+    further = (published.select(port) for published in ports for port in range(published.port + 1, published.last + 1))
+    return [
+        *(replace(published, count=1) for published in ports),
+        *islice(filter(None, further), MAX_PORTS - len(ports)),
+    ]
 
 
 def fallback_check(check: HealthCheck) -> HealthCheck:
@@ -144,7 +147,7 @@ def decode_definition(name: str, value: bytes) -> Versioned[Service]:
 
 def _service(name: str, body: Mapping[str, object]) -> Service:
     def texts(key: str, what: str, limit: int = MAX_ADDRESSES) -> list[str]:
-        return [expect_str(item, what) for item in expect_list(body.get(key, []), f"{what}s of {name}", most=limit)]
+        return [expect_str(text, what) for text in expect_list(body.get(key, []), f"{what}s of {name}", most=limit)]
 
     addresses = tuple(map(parse_interface, texts("a", "the service IP")))
     if not all(is_unicast(address.ip) for address in addresses):
@@ -181,18 +184,20 @@ def _check(body: Mapping[str, object], ports: Sequence[ServicePort]) -> HealthCh
 
 def encode_backends(backends: Iterable[Backend]) -> bytes:
     """Encode a host's backends of one service. If the list must be truncated, healthy backends have priority."""
-    kept = sorted(backends, key=lambda item: (item.state != State.UP, item.address.packed))[:MAX_BACKENDS]
+    kept = sorted(backends, key=lambda backend: (backend.state != BackendState.UP, backend.address.packed))[
+        :MAX_BACKENDS
+    ]
     body: dict[str, Plain] = {
         "b": [
-            [item.address.packed, int(State.DOWN), DRAINING_REASON]
-            if item.state == State.DRAINING
-            else [item.address.packed, int(item.state), item.reason[:MAX_REASON_CHARACTERS]]
-            for item in kept
+            [backend.address.packed, int(BackendState.DOWN), DRAINING_REASON]
+            if backend.state == BackendState.DRAINING
+            else [backend.address.packed, int(backend.state), backend.reason[:MAX_REASON_CHARACTERS]]
+            for backend in kept
         ],
-        "h": [item.address.packed for item in kept if item.is_masqueraded],
+        "h": [backend.address.packed for backend in kept if backend.is_masqueraded],
     }
-    if any(item.state == State.DRAINING for item in kept):
-        body["d"] = [item.address.packed for item in kept if item.state == State.DRAINING]
+    if any(backend.state == BackendState.DRAINING for backend in kept):
+        body["d"] = [backend.address.packed for backend in kept if backend.state == BackendState.DRAINING]
     return pack(body)
 
 
@@ -200,16 +205,19 @@ def decode_backends(value: bytes) -> tuple[Backend, ...]:
     """Decode a host's backends of one service; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the backends of a service")
     masqueraded, draining = (
-        {expect_bytes(item, "an address") for item in expect_list(body.get(key, []), "backends", most=MAX_BACKENDS)}
+        {
+            expect_bytes(address, "an address")
+            for address in expect_list(body.get(key, []), "backends", most=MAX_BACKENDS)
+        }
         for key in ("h", "d")
     )
     return tuple(
-        _backend(item, masqueraded, draining) for item in expect_list(body.get("b"), "backends", most=MAX_BACKENDS)
+        _backend(row, masqueraded, draining) for row in expect_list(body.get("b"), "backends", most=MAX_BACKENDS)
     )
 
 
-def _backend(item: object, masqueraded: Collection[bytes], draining: Collection[bytes]) -> Backend:
-    packed, state, text = expect_list(item, "a backend", size=3)
+def _backend(row: object, masqueraded: Collection[bytes], draining: Collection[bytes]) -> Backend:
+    packed, state, text = expect_list(row, "a backend", size=3)
     try:
         address = ip_address(expect_bytes(packed, "an address"))
     except ValueError as exc:
@@ -219,8 +227,8 @@ def _backend(item: object, masqueraded: Collection[bytes], draining: Collection[
         raise WireError(f"invalid backend {address}: not unicast, or its status text is not printable")
     is_masqueraded = address.packed in masqueraded
     if address.packed in draining:
-        return Backend(address, State.DRAINING, "", is_masqueraded)
-    return Backend(address, State(expect_int(state, "a state", high=State.DOWN)), reason, is_masqueraded)
+        return Backend(address, BackendState.DRAINING, "", is_masqueraded)
+    return Backend(address, BackendState(expect_int(state, "a state", high=BackendState.DOWN)), reason, is_masqueraded)
 
 
 def encode_drain(entry: Versioned[bool]) -> bytes:

@@ -11,7 +11,7 @@ interval + `RECHECK_S` + two check timeouts.
 from dataclasses import dataclass
 
 from weave.api.services import CHECK_INTERVAL_S
-from weave.features.services.gossip import State
+from weave.features.services.gossip import BackendState
 
 RECHECK_S = 0.5
 """The delay after a result that contradicts the state. For a starting backend, it backs off to the interval."""
@@ -26,7 +26,7 @@ class Health:
     due: float
     """When the next check is due."""
     interval_s: float = CHECK_INTERVAL_S
-    state: State = State.STARTING
+    state: BackendState = BackendState.STARTING
     reason: str = ""
     """Why the last check failed; empty while the backend is up."""
     is_checked: bool = False
@@ -35,11 +35,14 @@ class Health:
 
     def record(self, failure: str, now: float) -> None:
         """Record the result of a check. An empty `failure` is a success."""
-        is_up, is_starting, self.is_checked = not failure, self.state == State.STARTING, True
-        is_expected = is_up == (self.state == State.UP) and not is_starting
+        is_up = not failure
+        is_starting = self.state == BackendState.STARTING
+        self.is_checked = True
+        is_expected = is_up == (self.state == BackendState.UP) and not is_starting
         self._streak = 0 if is_expected else self._streak + 1
         if (is_up and is_starting) or (not is_starting and self._streak >= THRESHOLD):
-            self.state, self._streak = State.UP if is_up else State.DOWN, 0
-        self.reason = "" if self.state == State.UP else failure or self.reason
+            self.state = BackendState.UP if is_up else BackendState.DOWN
+            self._streak = 0
+        self.reason = "" if self.state == BackendState.UP else failure or self.reason
         delay_s = min(self._streak * RECHECK_S, self.interval_s)
         self.due = now + delay_s if delay_s else round(now + self.interval_s)

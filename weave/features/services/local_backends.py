@@ -14,7 +14,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.api.services import CHECK_TIMEOUT_S
-from weave.features.services.gossip import Backend, Service, State
+from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, Health
 from weave.features.services.health_checks import check
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
@@ -104,7 +104,8 @@ class LocalBackends:
                 if background is None or member.service.spec.check.timeout_s <= CHECK_TIMEOUT_S:
                     nursery.start_soon(self._check_or_postpone, member, address, limit)
                 else:
-                    member.health.due, member.is_in_background = inf, True
+                    member.health.due = inf
+                    member.is_in_background = True
                     background.start_soon(self._check_in_background, member, address, on_result)
         self._changed.update(name for name, _, _ in due)
 
@@ -133,15 +134,16 @@ class LocalBackends:
         """
 
         def backend(name: str, address: IPAddress, member: _Member) -> Backend:
-            is_draining = member.health.state == State.UP and is_drained(name, member.attachment.container)
+            is_draining = member.health.state == BackendState.UP and is_drained(name, member.attachment.container)
             return Backend(
                 address,
-                State.DRAINING if is_draining else member.health.state,
+                BackendState.DRAINING if is_draining else member.health.state,
                 member.health.reason,
                 member.is_masqueraded,
             )
 
-        changed, self._changed = sorted(self._changed), set()
+        changed = sorted(self._changed)
+        self._changed = set()
         return {
             name: tuple(
                 backend(name, address, member)
@@ -167,15 +169,17 @@ def _updated(member: _Member | None, service: Service, attachment: ContainerAtta
         return _Member(service, attachment, Health(trio.current_time(), service.spec.check.interval_s))
     if member.service.external_ips != service.external_ips and not member.is_in_background:
         member.health.due = trio.current_time()  # the health check also reads the container's route
-    member.service, member.attachment = service, attachment
+    member.service = service
+    member.attachment = attachment
     return member
 
 
 async def _check(member: _Member, address: IPAddress, limit: trio.CapacityLimiter) -> None:
     async with limit:
-        external_ip = next((item for item in member.service.external_ips if item.version == address.version), None)
+        external_ip = next((vip for vip in member.service.external_ips if vip.version == address.version), None)
         if external_ip is None or member.attachment.netns is None:
-            member.is_masqueraded, member.route_check_due = False, -inf
+            member.is_masqueraded = False
+            member.route_check_due = -inf
         elif trio.current_time() >= member.route_check_due:
             member.is_masqueraded = not await routes_through_weave(member.attachment, external_ip)
             member.route_check_due = trio.current_time() + ROUTE_CHECK_INTERVAL_S

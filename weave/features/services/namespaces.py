@@ -53,13 +53,15 @@ class Client:
 
 def clients_of(attachments: Iterable[ContainerAttachment]) -> list[Client]:
     """Return the containers whose network namespace is known. A container with several interfaces is one client."""
-    found: dict[str, Client] = {}
-    for item in attachments:
-        if (known := found.get(item.container)) is not None and known.netns == item.netns:
-            found[item.container] = replace(known, addresses=(*known.addresses, *item.addresses))
-        elif item.netns is not None:
-            found[item.container] = Client(item.container, item.interface, item.mac, item.addresses, item.netns)
-    return [*found.values()]
+    clients: dict[str, Client] = {}
+    for attachment in attachments:
+        if (known := clients.get(attachment.container)) is not None and known.netns == attachment.netns:
+            clients[attachment.container] = replace(known, addresses=(*known.addresses, *attachment.addresses))
+        elif attachment.netns is not None:
+            clients[attachment.container] = Client(
+                attachment.container, attachment.interface, attachment.mac, attachment.addresses, attachment.netns
+            )
+    return [*clients.values()]
 
 
 async def in_each(clients: Iterable[Client], job: Callable[[Client, Netlink], T]) -> dict[Client, T | WeaveError]:
@@ -67,7 +69,8 @@ async def in_each(clients: Iterable[Client], job: Callable[[Client, Netlink], T]
 
     The job receives a netfilter netlink socket of that namespace.
     """
-    waiting, results = list(clients), dict[Client, T | WeaveError]()
+    waiting = list(clients)
+    results = dict[Client, T | WeaveError]()
     batch_size = max_concurrent("namespaces", BATCH_SIZE, descriptors_each=2)
     for start in range(0, len(waiting), batch_size):
         results |= await _in_batch(waiting[start : start + batch_size], job)

@@ -27,7 +27,7 @@ from weave.names import PeerName
 
 log = logging.getLogger("weave.services")
 
-IDENT = "weave:service/"
+OWNER_PREFIX = "weave:service/"
 """The prefix of the IPAM owner id of a service IP. The service name follows the prefix."""
 PSEUDO_PEER = PeerName("services")
 """The pseudo peer name under which service IPs are reported as in use, so that the allocator skips them."""
@@ -38,7 +38,7 @@ Reserve = Callable[[list[tuple[IPAddress, frozenset[PeerName]]]], None]
 """Reports to the allocator which peers use these addresses."""
 
 
-class Registry:
+class ServiceRegistry:
     """Publishes service definitions in the gossip channel `services`, and owns their service IP allocations."""
 
     def __init__(
@@ -50,8 +50,12 @@ class Registry:
         reserve: Reserve,
         external_ips: ExternalIps,
     ) -> None:
-        self._state, self._replica, self._me = state, replica, me
-        self._address_manager, self._reserve, self._external_ips = address_manager, reserve, external_ips
+        self._state = state
+        self._replica = replica
+        self._me = me
+        self._address_manager = address_manager
+        self._reserve = reserve
+        self._external_ips = external_ips
         self._addresses: dict[str, frozenset[IPAddress]] = {}
         self._reserved: Counter[IPAddress] = Counter()
         """The number of services that use each address."""
@@ -73,7 +77,7 @@ class Registry:
                 await self._create(spec, requests or (DEFAULT_REQUEST,), external_ips)
                 return None
             added = [
-                await self._address_manager.fulfil(IDENT + spec.name, request)
+                await self._address_manager.fulfil(OWNER_PREFIX + spec.name, request)
                 for request in (_further_subnets(present, spec, requests) if from_label else ())
             ]
             service = Service(spec, (*present.addresses, *added), external_ips)
@@ -108,7 +112,8 @@ class Registry:
         """Update the reservations of these services' IPs in the local allocator."""
         changed: set[IPAddress] = set()
         for name in names:
-            old, new = self._addresses.pop(name, frozenset()), self._state.addresses([name])
+            old = self._addresses.pop(name, frozenset())
+            new = self._state.addresses([name])
             if new:
                 self._addresses[name] = new
             self._reserved.update(new)
@@ -138,26 +143,28 @@ class Registry:
         self, spec: ServiceSpec, requests: Sequence[AddressRequest], external_ips: tuple[IPAddress, ...]
     ) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
-        ident, expanded, used = IDENT + spec.name, self._address_manager.expand(requests), self._reserved
+        owner_id = OWNER_PREFIX + spec.name
+        expanded = self._address_manager.expand(requests)
+        used = self._reserved
         for request in expanded:
             if isinstance(request, SpecificAddress) and request.interface.ip in used:
                 raise Conflict(f"{request.interface.ip} is the address of another service; choose another --address")
         try:
-            addresses = [await self._address_manager.fulfil(ident, request) for request in expanded]
+            addresses = [await self._address_manager.fulfil(owner_id, request) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
             await self._store(Service(spec, tuple(addresses), external_ips))
         except BaseException:
             with trio.CancelScope(shield=True), suppress(NotFound):
-                await self._address_manager.release(ident, None)
+                await self._address_manager.release(owner_id, None)
             raise
 
     async def _release_unused(self) -> None:
         used = self._state.addresses()
-        for ident, addresses in sorted(self._address_manager.owned().items()):
-            for address in addresses if ident.startswith(IDENT) else ():
+        for owner_id, addresses in sorted(self._address_manager.owned().items()):
+            for address in addresses if owner_id.startswith(OWNER_PREFIX) else ():
                 if address.ip not in used:
                     with suppress(NotFound):
-                        await self._address_manager.release(ident, address.ip)
+                        await self._address_manager.release(owner_id, address.ip)
 
 
 def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
@@ -166,15 +173,15 @@ def _further_subnets(service: Service, spec: ServiceSpec, requests: Sequence[Add
     Raise `Conflict` if the service would get too many IPs. Also raise it if all requested subnets are new, and the
     existing service has different settings or an external IP.
     """
-    served = [AnyInSubnet(address.network) for address in service.addresses]
-    further = [request for request in requests if request not in served]
+    existing = [AnyInSubnet(address.network) for address in service.addresses]
+    further = [request for request in requests if request not in existing]
     if len(further) == len(requests) and (spec != service.spec or service.external_ips):
         reason = "has an external IP" if spec == service.spec else "has different settings"
         raise Conflict(
             f"the service {spec.name} exists in another network and {reason}; choose another service name, "
             f"or run `weave service rm {spec.name}` and restart the container"
         )
-    if len(served) + len(further) > MAX_ADDRESSES:
+    if len(existing) + len(further) > MAX_ADDRESSES:
         raise Conflict(
             f"the service {spec.name} has reached the limit of {MAX_ADDRESSES} service IPs; choose another service name"
         )

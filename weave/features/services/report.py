@@ -25,14 +25,14 @@ def service_reports(
     the seconds since it last had a healthy backend.
     """
 
-    def backend(peer: PeerName, item: Backend) -> BackendReport:
+    def backend(peer: PeerName, member: Backend) -> BackendReport:
         return {
-            "Address": str(item.address),
-            "ContainerID": containers.get(item.address, ""),
+            "Address": str(member.address),
+            "ContainerID": containers.get(member.address, ""),
             "NickName": nicknames.get(peer) or peer,
-            "Reason": item.reason,
-            "State": item.state.name.lower() if peer in reachable else "unreachable",
-            "SeesClients": not item.is_masqueraded,
+            "Reason": member.reason,
+            "State": member.state.name.lower() if peer in reachable else "unreachable",
+            "SeesClients": not member.is_masqueraded,
         }
 
     return [
@@ -47,7 +47,11 @@ def service_reports(
             "CheckTimeoutSeconds": service.spec.check.timeout_s,
             "Sticky": service.spec.is_sticky,
             "Near": service.spec.prefers_local,
-            "Backends": [backend(peer, item) for peer, items in state.backends(name).items() for item in items],
+            "Backends": [
+                backend(peer, backend_state)
+                for peer, host_backends in state.backends(name).items()
+                for backend_state in host_backends
+            ],
             "Conflicts": [str(address.ip) for other in state.conflicts(name) for address in other.addresses],
             "Outside": [vips[str(address)] for address in service.external_ips if str(address) in vips],
             "SecondsDown": round(down.get(name, 0.0), 1),

@@ -25,7 +25,8 @@ async def _list(controller: Services, _call: ApiCall) -> ApiReply:
 
 
 async def _add(controller: Services, call: ApiCall) -> ApiReply:
-    name, ports = call.path["service"], tuple(map(parse_port, call.texts("ports")))
+    name = call.path["service"]
+    ports = tuple(map(parse_port, call.texts("ports")))
     check = with_options(
         parse_check(call.text("check") or "", ports),
         call.text("check_host"),

@@ -11,7 +11,7 @@ from weave.addresses import IPAddress
 from weave.api.services import service_label_selector
 from weave.controllers.lww import LwwMap, PeerTable
 from weave.features.balancing.pools import Pools
-from weave.features.services.gossip import Backend, Service, State
+from weave.features.services.gossip import Backend, BackendState, Service
 from weave.names import PeerName
 
 
@@ -41,7 +41,7 @@ class ServiceState:
         return frozenset(
             peer
             for peer, backends in self.backend_table.entries(name).items()
-            if any(backend.state == State.UP for backend in backends)
+            if any(backend.state == BackendState.UP for backend in backends)
         )
 
     def conflicts(self, name: str) -> list[Service]:

@@ -14,7 +14,7 @@ import trio
 from weave.api.text.ids import short_id
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.connections import untranslated_test
-from weave.features.balancing.content import Changes, Content
+from weave.features.balancing.frontend_table import Changes, FrontendTable
 from weave.features.balancing.host_table import read_table
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, describe
@@ -40,22 +40,22 @@ CONNTRACK_DEBOUNCE_S = 0.5
 """Lets a burst of new services share one conntrack scan, which takes milliseconds for each container."""
 
 
-class Loaded(Enum):
+class LoadState(Enum):
     """The load state of a container's load balancer table in the kernel."""
 
-    NO = auto()
+    MISSING = auto()
     """The table does not exist."""
-    WRONG = auto()
+    OUTDATED = auto()
     """The table may have other rules or elements. It is replaced in one transaction, because it may be in use."""
-    YES = auto()
+    LOADED = auto()
 
 
 @dataclass(slots=True)
-class _Table:
+class _ContainerTable:
     """The load balancer table of one container."""
 
-    content: Content = field(default_factory=lambda: Content(SERVICES))
-    loaded: Loaded = Loaded.NO
+    content: FrontendTable = field(default_factory=lambda: FrontendTable(SERVICES))
+    load_state: LoadState = LoadState.MISSING
     is_current: bool = False
     """Whether `content` has had all changes of the pools."""
     generation: int = 0
@@ -65,7 +65,9 @@ class _Table:
     @property
     def needs_load(self) -> bool:
         """Return whether this container's table is missing or outdated, so that `nft` has to load it."""
-        return self.loaded is Loaded.WRONG or (self.loaded is Loaded.NO and bool(self.content.frontends))
+        return self.load_state is LoadState.OUTDATED or (
+            self.load_state is LoadState.MISSING and bool(self.content.frontends)
+        )
 
 
 class ClientTables:
@@ -76,7 +78,7 @@ class ClientTables:
         """The containers that cannot reach services, with the reason."""
         self.load_error: WeaveError | None = None
         """The `nft` error from loading a table during the last `apply` or `repair`."""
-        self._tables: dict[Client, _Table] = {}
+        self._tables: dict[Client, _ContainerTable] = {}
         self._has_tracked_all = False
         self._lock = trio.Lock()
         self._unscanned: set[Client] = set()
@@ -96,9 +98,9 @@ class ClientTables:
     @property
     def clients(self) -> list[Client]:
         """Return the containers whose load balancer table is loaded."""
-        return [client for client, table in self._tables.items() if table.loaded is Loaded.YES]
+        return [client for client, table in self._tables.items() if table.load_state is LoadState.LOADED]
 
-    def content(self, client: Client) -> Content:
+    def content(self, client: Client) -> FrontendTable:
         """Return the frontends and backends in a container's load balancer table."""
         return self._tables[client].content
 
@@ -118,8 +120,8 @@ class ClientTables:
         """
         async with self._lock:
             self._tables |= {
-                client: _Table(loaded=Loaded.WRONG) if isinstance(found, WeaveError) else found
-                for client, found in (
+                client: _ContainerTable(load_state=LoadState.OUTDATED) if isinstance(adopted, WeaveError) else adopted
+                for client, adopted in (
                     await in_each([client for client in clients if client not in self._tables], _adopt)
                 ).items()
             }
@@ -136,12 +138,12 @@ class ClientTables:
             transactions = {}
             for client, changed in changes.items():
                 table = self._tables[client]
-                if table.loaded is Loaded.YES and table.content.changes_rules(changed):
-                    table.loaded = Loaded.WRONG
+                if table.load_state is LoadState.LOADED and table.content.changes_rules(changed):
+                    table.load_state = LoadState.OUTDATED
                 self._scan_for(client, (frontend for frontend in changed if frontend not in table.content.frontends))
                 table.is_current = True
                 updates = table.content.apply(changed)
-                if table.loaded is Loaded.YES and (pending := [*updates]):
+                if table.load_state is LoadState.LOADED and (pending := [*updates]):
                     transactions[client] = pending
             await self._transact(transactions)
             await self._load(changes)
@@ -155,7 +157,7 @@ class ClientTables:
                     "another program changed an nftables table in a container; restoring it",
                     extra=fields(table=SERVICES, container=short_id(client.container)),
                 )
-                self._tables[client].loaded = Loaded.WRONG
+                self._tables[client].load_state = LoadState.OUTDATED
             await self._load(self._tables)
 
     async def _transact(self, transactions: Mapping[Client, Iterable[list[Message]]]) -> None:
@@ -164,10 +166,10 @@ class ClientTables:
                 netlink.transact(transaction, "update the backends of services")
 
         for client in transactions:
-            self._tables[client].loaded = Loaded.WRONG  # stays if this task is cancelled
+            self._tables[client].load_state = LoadState.OUTDATED  # stays if this task is cancelled
         for client, error in (await in_each(transactions, transact)).items():
             if error is None:
-                self._tables[client].loaded = Loaded.YES
+                self._tables[client].load_state = LoadState.LOADED
 
     async def _load(self, clients: Iterable[Client]) -> None:
         """Load each missing or outdated container table with `nft`.
@@ -177,13 +179,15 @@ class ClientTables:
         self.load_error = None
         for client in [client for client in clients if self._tables[client].needs_load]:
             table = self._tables[client]
-            is_new, table.loaded = table.loaded is Loaded.NO, Loaded.WRONG
+            is_new = table.load_state is LoadState.MISSING
+            table.load_state = LoadState.OUTDATED
             try:
                 await self._load_into(client, table.content.frontends, is_filled=not is_new)
             except WeaveError as exc:
                 self._failed(client, exc)
                 continue
-            table.loaded, table.failing_since = Loaded.YES, None
+            table.load_state = LoadState.LOADED
+            table.failing_since = None
             self.problems.pop(client, None)
             await self._transact({client: table.content.filling()} if is_new else {})
             self._scan_for(client, table.content.frontends)
@@ -220,7 +224,8 @@ class ClientTables:
                 raise
 
     def _failed(self, client: Client, error: WeaveError) -> None:
-        table, now = self._tables[client], trio.current_time()
+        table = self._tables[client]
+        now = trio.current_time()
         if table.failing_since is None:
             table.failing_since = now
         if (
@@ -244,17 +249,19 @@ async def load_table(descriptor: int, content: Assignments, *, is_filled: bool =
     )
 
 
-def _adopt(_client: Client, netlink: Netlink) -> _Table:
+def _adopt(_client: Client, netlink: Netlink) -> _ContainerTable:
     with (kernel := Nftables()).connected():
         if kernel.table_schema(SERVICES) is None:
-            return _Table()
-        found = read_table(kernel, SERVICES)
-        table = _Table(Content(SERVICES, found))
-        table.loaded = Loaded.YES if found is not None and _is_intact(table, netlink) else Loaded.WRONG
+            return _ContainerTable()
+        frontends = read_table(kernel, SERVICES)
+        table = _ContainerTable(FrontendTable(SERVICES, frontends))
+        table.load_state = (
+            LoadState.LOADED if frontends is not None and _is_intact(table, netlink) else LoadState.OUTDATED
+        )
         return table
 
 
-def _is_intact(table: _Table, netlink: Netlink) -> bool:
+def _is_intact(table: _ContainerTable, netlink: Netlink) -> bool:
     generation = read_generation(netlink.query(get_generation(), "check the nftables table of a container"))
     if generation != table.generation:
         outline = Nftables().table_schema(SERVICES)
@@ -265,4 +272,6 @@ def _is_intact(table: _Table, netlink: Netlink) -> bool:
 
 
 def _describe(content: Assignments, *, is_filled: bool) -> Table:
-    return describe(SERVICES, content, is_filled=is_filled, is_rootless=nft.is_in_user_namespace())
+    return describe(
+        SERVICES, content, is_filled=is_filled, is_rootless=nft.is_in_user_namespace(), is_in_container=True
+    )

@@ -12,8 +12,10 @@ from weave.addresses import IPAddress, mac_bytes
 from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, ICMPV6, gratuitous_frame
 from weave.system.checksum import with_checksum
 
-ARP_REQUEST, ARP_REPLY = 1, 2
-SOLICITATION, ADVERTISEMENT = 135, 136
+ARP_REQUEST = 1
+ARP_REPLY = 2
+SOLICITATION = 135
+ADVERTISEMENT = 136
 _ARP = Struct(">6s6sH HHBBH 6s4s6s4s")
 _ARP_HEADER = (ETHERTYPE_ARP, 1, ETHERTYPE_IPV4, 6, 4)
 """The EtherType, then hardware type, protocol, and the lengths of their addresses."""
@@ -24,7 +26,8 @@ _SOLICITED_NODE = IPv6Address("ff02::1:ff00:0").packed[:13]
 _HOP_LIMIT = 255
 """The hop limit that NDP requires, which proves that a packet was not routed."""
 _SOLICITED = 0x40000000
-_SOURCE_MAC_OPTION, _TARGET_MAC_OPTION = b"\x01\x01", b"\x02\x01"
+_SOURCE_MAC_OPTION = b"\x01\x01"
+_TARGET_MAC_OPTION = b"\x02\x01"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +45,8 @@ class Packet:
 
 def query(mac: str, address: IPAddress, source: IPAddress | None) -> bytes:
     """Return an ARP request or neighbour solicitation. Without `source`, it is an ARP probe or a DAD solicitation."""
-    own, sender = mac_bytes(mac), bytes(len(address.packed)) if source is None else source.packed
+    own = mac_bytes(mac)
+    sender = bytes(len(address.packed)) if source is None else source.packed
     if address.version == 4:
         return _ARP.pack(_BROADCAST, own, *_ARP_HEADER, ARP_REQUEST, own, sender, bytes(6), address.packed)
     group = _SOLICITED_NODE + address.packed[13:]
@@ -58,7 +62,9 @@ def reply(received: Packet, mac: str, source: IPAddress) -> bytes:
     As for any NDP proxy, the override flag of the advertisement is not set. So a late reply from a stalled router
     cannot overwrite the neighbour entry for the VIP's next owner.
     """
-    own, client, address = mac_bytes(mac), mac_bytes(received.mac), received.address.packed
+    own = mac_bytes(mac)
+    client = mac_bytes(received.mac)
+    address = received.address.packed
     if received.address.version == 4:
         return _ARP.pack(client, own, *_ARP_HEADER, ARP_REPLY, own, address, client, received.source.packed)
     if received.source.is_unspecified:

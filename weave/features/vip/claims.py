@@ -1,7 +1,6 @@
 """The claims of all hosts for each VIP, and each host's MACs and drain flag, from the gossip channel `outside`."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import replace
 
 from weave.addresses import IPAddress
 from weave.controllers.lww import PeerTable
@@ -17,7 +16,8 @@ class Claims:
     """Gossips this host's MACs and its claims in the VIP election, and stores the MACs and claims of its peers."""
 
     def __init__(self, mesh: MeshService, me: PeerName, on_changed: Callable[[], None]) -> None:
-        self._me, self._on_changed = me, on_changed
+        self._me = me
+        self._on_changed = on_changed
         self._claims = PeerTable[IPAddress, Claim]()
         self._hosts = PeerTable[bytes, HostEntry]()
         self._claim_gossip = GossipTable(mesh, me, CLAIMS, self._claims, self._claims_changed)
@@ -64,8 +64,6 @@ class Claims:
 
     def publish(self, vip: IPAddress, claim: Claim | None) -> None:
         """Publish this host's claim if it has changed. None withdraws the claim."""
-        if claim is not None and not claim.problem.isprintable():
-            claim = replace(claim, problem=repr(claim.problem))
         self._claim_gossip.publish(vip, claim)
 
     def publish_host(self, entry: HostEntry) -> None:

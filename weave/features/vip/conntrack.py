@@ -1,82 +1,114 @@
-"""Delete stale conntrack entries of connections that moved to another VIP owner in a failover.
+"""Read and write the conntrack entries of VIPs in the host's kernel. All functions block; call them in a thread.
 
-While another host owns a VIP, this host's conntrack entries keep outdated TCP sequence numbers. If the VIP failed back,
-the kernel would drop the packets of these connections as out of window. Once an entry is deleted, conntrack picks the
-connection up midstream.
+After a move, each host sees only a part of a connection's packets. So the TCP window check is turned off for every
+entry that is exported or imported; otherwise the kernel would treat later packets as invalid.
 """
 
-import logging
-from collections.abc import Collection, Mapping, Sequence
-from socket import IPPROTO_TCP
+import errno
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
-import trio
-
-from weave.addresses import IPAddress
-from weave.errors import WeaveError
-from weave.logs import fields
-from weave.names import PeerName
-from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NatEntry
+from weave.addresses import IPAddress, IPNetwork
+from weave.features.vip import nat_entries
+from weave.features.vip.nat_entries import MAX_TIMEOUT_S
+from weave.net.host import inspection
+from weave.netlink import conntrack
+from weave.netlink.codec import Message
+from weave.netlink.connection import Netlink, NetlinkFailure
+from weave.netlink.conntrack import IPPROTO_TCP, NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.nft.conntrack import delete_entries, list_entries
-
-log = logging.getLogger("weave.vip")
-Owners = Mapping[IPAddress, PeerName | None]
+from weave.nft.conntrack import delete_entries
+from weave.nft.hooks import HANDOVER_ZONE
 
 
-class StaleConnections:
-    """Tracks this host's conntrack entries for VIPs that other hosts own."""
-
-    def __init__(self, me: PeerName) -> None:
-        self._me = me
-        self._owners: Owners = {}
-        """The most recent owner of each VIP."""
-        self._tracked: dict[IPAddress, Sequence[NatEntry]] = {}
-
-    def is_current(self, owners: Owners) -> bool:
-        """Return whether the VIP owners are unchanged since the last `update`."""
-        return self._with_last_owner(owners) == self._owners
-
-    async def update(self, owners: Owners) -> None:
-        """Delete stale conntrack entries after VIPs have changed their owners.
-
-        When a VIP moves to another host, this host notes its own conntrack entries for the VIP. It deletes those
-        entries when the VIP moves again, because they are stale by then.
-        """
-        before, self._owners = self._owners, self._with_last_owner(owners)
-        moved = {address for address, owner in self._owners.items() if owner != before.get(address)}
-        moved_again = {address for address in moved if before.get(address) not in (None, self._me)}
-        moved_away = {address for address in moved - moved_again if self._owners[address] != self._me}
-        stale = [each for address in moved_again for each in self._tracked.get(address, ())]
-        self._tracked = {
-            address: found
-            for address, found in self._tracked.items()
-            if address in self._owners and address not in moved_again
-        }
-        try:
-            if stale:
-                await trio.to_thread.run_sync(_delete_entries, stale)
-            if moved_away:
-                self._tracked |= await trio.to_thread.run_sync(_connections_to, moved_away)
-        except WeaveError as exc:
-            log.warning(
-                "cannot update conntrack; open connections to a VIP may stall at its next failover",
-                extra=fields(reason=exc),
-            )
-
-    def _with_last_owner(self, owners: Owners) -> Owners:
-        return {address: owner or self._owners.get(address) for address, owner in owners.items()}
-
-
-def _connections_to(addresses: Collection[IPAddress]) -> dict[IPAddress, Sequence[NatEntry]]:
-    found: dict[IPAddress, list[NatEntry]] = {}
+def export_entries(vips: Collection[IPAddress], ranges: Collection[IPNetwork]) -> list[NatEntry]:
+    """Return the entries of the open connections through these VIPs. `ranges` are the container ranges."""
+    local_addresses = _local_addresses()
+    mentions_vip = re.compile(b"|".join(re.escape(vip.packed) for vip in vips)).search  # decoding is much slower
     with Netlink(NETLINK_NETFILTER) as netlink:
-        for each in list_entries(netlink, dnat_only=True):
-            if each.protocol == IPPROTO_TCP and each.address in addresses:
-                found.setdefault(each.address, []).append(each)
-    return dict(found)
+        bodies = filter(mentions_vip, netlink.dump(conntrack.dump_all(), "list the conntrack entries of VIPs"))
+        entries = [
+            entry
+            for entry in filter(None, map(conntrack.read_entry, bodies))
+            if nat_entries.vip_of(entry) in vips and nat_entries.is_movable(entry, local_addresses, ranges)
+        ]
+        tcp = [entry for entry in entries if entry.protocol == IPPROTO_TCP]
+        _update(netlink, [conntrack.set_tcp_liberal(entry.original_tuple) for entry in tcp])
+    return entries
 
 
-def _delete_entries(connections: Sequence[NatEntry]) -> None:
+def masqueraded_here(entries: Iterable[NatEntry]) -> list[NatEntry]:
+    """Return the established connections whose backends send their replies to an address of this host."""
+    local_addresses = _local_addresses()
+    return [entry for entry in entries if nat_entries.is_established(entry) and entry.source in local_addresses]
+
+
+def import_entries(entries: Sequence[NatEntry]) -> None:
+    """Add the entries of another host. If this host has an entry for the same connection, the fresher entry wins."""
+    local_addresses = _local_addresses()
+
+    def creation(entry: NatEntry) -> Message:
+        # The replies go to the host that did the SNAT. On their way they must not match this entry (br_netfilter).
+        is_one_way = nat_entries.is_masqueraded(entry) and entry.source not in local_addresses
+        timeout_s = min(entry.timeout_s, MAX_TIMEOUT_S)
+        return conntrack.create_entry(entry, timeout_s, reply_zone=HANDOVER_ZONE if is_one_way else 0)
+
     with Netlink(NETLINK_NETFILTER) as netlink:
-        delete_entries(netlink, connections)
+        for error in netlink.run_all([creation(entry) for entry in entries]):
+            if error.code != errno.EEXIST:
+                raise NetlinkFailure("add a conntrack entry", error.code, error.reason)
+            entry = entries[error.index]
+            present = _find(netlink, entry)
+            if present is None or nat_entries.freshness(present) >= nat_entries.freshness(entry):
+                continue
+            if nat_entries.has_same_nat(present, entry) and present.tcp_state == entry.tcp_state:
+                _update(netlink, [conntrack.set_timeout(entry.original_tuple, min(entry.timeout_s, MAX_TIMEOUT_S))])
+            else:
+                delete_entries(netlink, [present])
+                _update(netlink, [creation(entry)])
+        # The reply tuple also finds the entry that br_netfilter has for the bridged frames of a masqueraded connection.
+        tuples = [
+            five_tuple
+            for entry in entries
+            if entry.protocol == IPPROTO_TCP
+            for five_tuple in (entry.original_tuple, entry.reply_tuple)
+        ]
+        _update(netlink, [conntrack.set_tcp_liberal(five_tuple) for five_tuple in tuples])
+
+
+def refresh_established(entries: Sequence[NatEntry]) -> list[bool]:
+    """Return whether each connection is established on this host, and restore the timeout of those that are.
+
+    A host that sees only one direction takes all data for unacknowledged, and would drop the entry after five minutes.
+    """
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        present = [_find(netlink, entry) for entry in entries]
+        results = [entry is not None and nat_entries.is_established(entry) for entry in present]
+        _update(netlink, [*_refreshes(entry for entry, result in zip(entries, results, strict=True) if result)])
+    return results
+
+
+def _refreshes(entries: Iterable[NatEntry]) -> Iterator[Message]:
+    for entry in entries:
+        yield conntrack.set_tcp_liberal(entry.original_tuple)
+        yield conntrack.set_timeout(entry.original_tuple, MAX_TIMEOUT_S)
+
+
+def _find(netlink: Netlink, entry: NatEntry) -> NatEntry | None:
+    try:
+        return conntrack.read_entry(netlink.query(conntrack.get_entry(entry.original_tuple), "read a conntrack entry"))
+    except NetlinkFailure as exc:
+        if exc.code != errno.ENOENT:
+            raise
+        return None
+
+
+def _update(netlink: Netlink, messages: Sequence[Message]) -> None:
+    for error in netlink.run_all(messages):
+        if error.code not in (errno.ENOENT, errno.EEXIST):  # the entry has just expired, or a packet has created it
+            raise NetlinkFailure("update a conntrack entry", error.code, error.reason)
+
+
+def _local_addresses() -> frozenset[IPAddress]:
+    with Netlink() as netlink:
+        return frozenset(address.interface.ip for address in inspection.addresses(netlink))

@@ -5,6 +5,7 @@
                                     ARP and NDP replies for the VIP, and a route to the bridge
 
 `eligibility` and `election` decide, `interfaces` changes the kernel, and `failover` detects that an owner has failed.
+An owner that releases a VIP first sends its connections to the next owner (`handover`).
 The election runs only after a change. While nothing changes, the owner renews its lease and the standby probes.
 """
 
@@ -22,7 +23,7 @@ from weave.api import codes
 from weave.api.errors import Conflict
 from weave.api.legacy_text import read_errors
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.vip import IN_USE, VipReport, invalid_vip, ownerless_warnings
+from weave.api.vip import VipReport, invalid_vip, ownerless_warnings
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
@@ -30,11 +31,13 @@ from weave.controllers.synced import SYNC_TIMEOUT_S, Synced
 from weave.errors import LocalError, WeaveError
 from weave.features.vip import election
 from weave.features.vip.claims import Claims
-from weave.features.vip.election import BY_BGP, Action, Claim, VipRequest, candidates, claimant_of, owner_of
-from weave.features.vip.eligibility import CUT_OFF, DRAINED, EXCLUDED, NO_INTERFACE, HostState, Nic, host_problem
-from weave.features.vip.failover import FailureDetector, Watched
+from weave.features.vip.election import Action, Claim, VipRequest, candidates, claimant_of, owner_of
+from weave.features.vip.eligibility import HostState, Nic, default_route_reason, forwarding_reason
+from weave.features.vip.failover import FailureDetector, MonitoredVips
 from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostEntry
+from weave.features.vip.handover import ConnectionHandover, Receivers
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, Interfaces
+from weave.features.vip.reasons import BY_BGP, DRAINED, EXCLUDED, NO_INTERFACE, PARTITIONED, Code, Reason
 from weave.features.vip.report import explain_ownerless, vip_report
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -55,6 +58,8 @@ FAILED_PEER_TTL_S = 15.0
 """How long a failed owner is remembered after a failover: longer than the mesh's failure detection takes."""
 ADOPTION_S = SYNC_TIMEOUT_S + 5.0
 """How long a restarted router keeps a VIP of its previous process that no feature has requested yet."""
+ANNOUNCEMENT_S = 0.1
+"""The time that the LAN needs to act on the new owner's gratuitous ARP."""
 GOSSIP_FLUSH_S = 0.06
 """The time to wait for published claims to be gossiped. The mesh sends them within 0.05 s."""
 
@@ -65,8 +70,13 @@ class VipController:
     def __init__(
         self, settings: Settings, mesh: MeshService, me: PeerName, exposure: HostExposure, synced: Synced
     ) -> None:
-        self._settings, self._mesh, self._me, self._exposure, self._synced = settings, mesh, me, exposure, synced
-        self._interfaces = Interfaces(settings.bridge, self._dad_received)
+        self._settings = settings
+        self._mesh = mesh
+        self._me = me
+        self._exposure = exposure
+        self._synced = synced
+        self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
+        self._interfaces = Interfaces(settings.bridge, settings.container_ranges, self._dad_received)
         self._detector = FailureDetector(mesh, me, self._interfaces, self._is_answered, self._take_over)
         self._claims = Claims(mesh, me, self._notify)
         self._requests: dict[str, Mapping[IPAddress, VipRequest]] = {}
@@ -75,8 +85,12 @@ class VipController:
         self._required: dict[str, Reconciler] = {}
         self._host: HostState | None = None
         """The conditions at the last election."""
-        self._backoffs: dict[IPAddress, tuple[str, str, float]] = {}
-        """Why this host failed to acquire the VIP, the conflicting MAC if any, and the end of the backoff."""
+        self._backoffs: dict[IPAddress, tuple[Reason, float]] = {}
+        """Why this host failed to acquire the VIP, and the end of the backoff."""
+        self._last_owners: dict[IPAddress, PeerName] = {}
+        self._moving: set[IPAddress] = set()
+        """The VIPs whose connections this host is handing over."""
+        self._has_left = trio.Event()
         self._acquiring: set[IPAddress] = set()
         self._adopted: dict[IPAddress, float] = {}
         """The VIPs of the previous router process that have no claim yet, each with a deadline."""
@@ -85,8 +99,10 @@ class VipController:
         self._failed_peers: dict[PeerName, float] = {}
         """The failed owners whose VIPs this host took over, each with an expiry time."""
         self._subscribers: list[Callable[[], None]] = []
-        self._kept: frozenset[IPAddress] = frozenset()
+        self.kept: frozenset[IPAddress] = frozenset()
         """The VIPs that stay on this host after the shutdown."""
+        self._kept_routes: frozenset[IPAddress] = frozenset()
+        """The VIPs whose BGP routes stay after the shutdown. Their claims stay too."""
         self._is_stopping = self._is_drained = False
         self._election = Reconciler(
             "vip-election", self._elect, impact="this host cannot acquire or release VIPs", max_backoff_s=RENEWAL_S
@@ -119,7 +135,9 @@ class VipController:
         """Replace the VIPs that one feature requests. Every host must make the same requests."""
         if requests != self._requests.get(source, {}):
             self._requests[source] = dict(requests)
-            vips = sorted({vip for each in self._requests.values() for vip in each}, key=lambda ip: (ip.version, ip))
+            vips = sorted(
+                {vip for requested in self._requests.values() for vip in requested}, key=lambda ip: (ip.version, ip)
+            )
             self._merged = {vip: election.merged([*self._requests_for(vip)]) for vip in vips}
             self._election.trigger()
 
@@ -133,11 +151,12 @@ class VipController:
         self._publish_host()
 
     def keep_at_shutdown(self, vips: Collection[IPAddress]) -> None:
-        """Keep these VIPs on this host while the router restarts. VIPs that this host does not own are ignored.
+        """Keep these VIPs on this host while the router restarts. VIPs that other hosts own are ignored.
 
         VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
         """
-        self._kept = self.owned().intersection(vips) - self._interfaces.lan.on_ipvs
+        self.kept = self.owned().intersection({*vips, *self._adopted}) - self._interfaces.lan.on_ipvs
+        self._kept_routes = self.routed().intersection(vips)
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
         """Register a callback that runs when any host's claim in the VIP election changes. It must not block."""
@@ -150,6 +169,15 @@ class VipController:
     def owner(self, vip: IPAddress) -> PeerName | None:
         """Return the owner of a VIP, according to gossip."""
         return owner_of(vip, self._claims.of(vip))
+
+    def last_owner(self, vip: IPAddress) -> PeerName | None:
+        """Return the owner of a VIP, or else its most recent owner. A restarting owner briefly has no claim."""
+        is_anycast = self._claims.local(vip).reason == BY_BGP
+        return self.owner(vip) or (None if is_anycast else self._last_owners.get(vip))
+
+    def advertisers(self, vip: IPAddress) -> frozenset[PeerName]:
+        """Return the hosts that may advertise a VIP by BGP, including those whose routers are restarting."""
+        return frozenset(peer for peer, claim in self._claims.of(vip).items() if claim.reason == BY_BGP)
 
     def superseded_owners(self, vip: IPAddress) -> frozenset[PeerName]:
         """Return the former owners that still claim a VIP after its failover."""
@@ -165,7 +193,7 @@ class VipController:
     def routed(self) -> frozenset[IPAddress]:
         """Return the VIPs that this host may advertise by BGP, because no host owns them on a LAN."""
         return frozenset(
-            vip for vip in self.requested() if self._claims.local(vip).problem == BY_BGP and self.owner(vip) is None
+            vip for vip in self.requested() if self._claims.local(vip).reason == BY_BGP and self.owner(vip) is None
         )
 
     def failed_peers(self) -> frozenset[PeerName]:
@@ -182,6 +210,14 @@ class VipController:
         """Wait until each VIP has an owner or no eligible host, for at most `FIRST_OWNER_TIMEOUT_S`."""
         with trio.move_on_after(FIRST_OWNER_TIMEOUT_S):
             await poll_until(lambda: not any(map(self._is_electing, vips)))
+
+    async def wait_until_released(self) -> None:
+        """Wait until this host owns no VIP, and has handed over all their connections."""
+        await poll_until(lambda: not self.owned() and not self._moving)
+
+    async def wait_for_shutdown(self) -> None:
+        """Wait until `shut_down` has passed this host's VIPs to their new owners."""
+        await self._has_left.wait()
 
     async def conflict(self, address: IPAddress) -> str:
         """Probe a prospective VIP for an address conflict. Return the conflicting host or MAC, or an empty string."""
@@ -212,11 +248,12 @@ class VipController:
     async def is_on_lan(self, address: IPAddress) -> bool:
         """Return whether any reachable host may have an interface in the subnet of an address."""
         self._refresh()
-        return self._interfaces.place(address) != NO_INTERFACE or await self._detector.is_on_peer_lan(address)
+        return self._interfaces.nic_or_reason(address) != NO_INTERFACE or await self._detector.is_on_peer_lan(address)
 
     def reports(self) -> list[VipReport]:
         """Return each requested VIP with its owner and the state of all hosts."""
-        nicknames, reachable = self._mesh.core.nicknames(), self._reachable()
+        nicknames = self._mesh.core.nicknames()
+        reachable = self._reachable()
         return [
             vip_report(
                 vip,
@@ -235,7 +272,8 @@ class VipController:
         return sorted(map(self._nickname, self._claims.drained()))
 
     def _is_electing(self, vip: IPAddress) -> bool:
-        claims, reachable = self._claims.of(vip), self._reachable()
+        claims = self._claims.of(vip)
+        reachable = self._reachable()
         return self.owner(vip) is None and (not reachable <= claims.keys() or bool(candidates(vip, claims, reachable)))
 
     def _requests_for(self, vip: IPAddress) -> Iterable[VipRequest]:
@@ -297,31 +335,34 @@ class VipController:
             frozenset(filter(is_forwarding, exposed)),
             self._is_drained,
             {source: tables.error for source, tables in self._required.items() if tables.error},
+            frozenset(filter(self._interfaces.has_default_route, exposed)),
         )
 
-    def _problem(self, vip: IPAddress, host: HostState) -> str:
-        """Return why this host is ineligible to own a VIP; empty if it is eligible."""
-        request, nic = self._merged[vip], self._interfaces.place(vip)
+    def _ineligibility(self, vip: IPAddress, host: HostState) -> Reason | None:
+        """Return why this host is ineligible to own a VIP; None if it is eligible."""
+        request = self._merged[vip]
+        nic = self._interfaces.nic_or_reason(vip)
         if host.is_drained:
             return DRAINED
         if self._me in self._named(request.owners.excluded):
             return EXCLUDED
         if nic == NO_INTERFACE and self._settings.bgp and request.allows_bgp:
             return BY_BGP
-        if isinstance(nic, str):
+        if isinstance(nic, Reason):
             return nic
         reachable = self._reachable()
-        if self._is_cut_off(vip) and any(
-            claim.problem == CUT_OFF for peer, claim in self._claims.of(vip).items() if peer in reachable
-        ):
-            return CUT_OFF  # `_dad_received` has proved the partition, on this host or on a peer on this side
+        claims = {peer: claim for peer, claim in self._claims.of(vip).items() if peer in reachable}
+        if self._is_partitioned(vip) and any(claim.reason == PARTITIONED for claim in claims.values()):
+            return PARTITIONED  # `_dad_received` has proved the partition, on this host or on a peer on this side
+        errors = [error for source, error in host.errors.items() if vip in self._requests.get(source, ())]
         return (
-            host_problem(vip, request, host, self._settings.ipalloc_default_subnet)
-            or next((error for source, error in host.errors.items() if vip in self._requests.get(source, ())), "")
+            forwarding_reason(vip, request, host, self._settings.ipalloc_default_subnet)
+            or (Reason(Code.OTHER, (errors[0],)) if errors else None)
             or self._backoff_reason(vip)
+            or default_route_reason(vip, host, (claim for peer, claim in claims.items() if peer != self._me))
         )
 
-    def _is_cut_off(self, vip: IPAddress) -> bool:
+    def _is_partitioned(self, vip: IPAddress) -> bool:
         """Return whether all backends of a VIP are on unreachable hosts."""
         hosts = self._merged[vip].backend_hosts if vip in self._merged else frozenset()
         return bool(hosts) and hosts.isdisjoint(self._reachable())
@@ -333,15 +374,18 @@ class VipController:
         declares itself ineligible, so that the peer can take over.
         """
         peer = self._claims.peer_with_mac(mac)
-        if peer is not None and peer not in self._reachable() and self._is_cut_off(vip):
-            self._claims.publish(vip, replace(self._claims.local(vip), problem=CUT_OFF))
+        if peer is not None and peer not in self._reachable() and self._is_partitioned(vip):
+            self._claims.publish(vip, replace(self._claims.local(vip), reason=PARTITIONED))
 
-    def _backoff_reason(self, vip: IPAddress) -> str:
-        """Return the error of the last attempt to acquire a VIP; empty once the backoff is over."""
-        reason, mac, until = self._backoffs.get(vip, ("", "", -inf))
-        if trio.current_time() >= until or self._claims.peer_with_mac(mac):  # gossip may reveal the MAC as a peer's
-            self._backoffs.pop(vip, None)
-            return ""
+    def _backoff_reason(self, vip: IPAddress) -> Reason | None:
+        """Return why the last attempt to acquire a VIP failed; None once the backoff is over."""
+        if vip not in self._backoffs:
+            return None
+        reason, until = self._backoffs[vip]
+        is_peer = reason.code is Code.ADDRESS_CONFLICT and self._claims.peer_with_mac(reason.data[0])  # by new gossip
+        if trio.current_time() >= until or is_peer:
+            del self._backoffs[vip]
+            return None
         self._election.trigger_at(until)
         return reason
 
@@ -368,40 +412,59 @@ class VipController:
 
         The VIPs that were passed to `keep_at_shutdown` stay on this host.
         """
-        self._is_stopping = True
-        self._kept &= self.owned()
+        self.kept &= self.owned()
+        successors = self._successors(self.owned() - self.kept)
         try:
-            has_withdrawn = self._withdraw({*self._claims.published(), *self.owned()} - self._kept)
-            if self._kept:
-                log.info("keeping VIPs during the restart", extra=fields(count=len(self._kept)))
-                await self._interfaces.keep_for_restart()
-            if has_withdrawn:
-                await trio.sleep(GOSSIP_FLUSH_S)
+            await self.handover.send(successors)
+            await self._withdraw_all()
+            await self._finish_handover(successors)
         except WeaveError as exc:
             log.warning(
                 "graceful shutdown of the VIPs failed; the VIPs fail over when their leases expire",
                 extra=fields(reason=exc),
             )
+        finally:
+            self._has_left.set()
+
+    async def _withdraw_all(self) -> None:
+        self._is_stopping = True
+        has_withdrawn = self._withdraw({*self._claims.published(), *self.owned()} - self.kept - self._kept_routes)
+        if self.kept:
+            log.info("keeping VIPs during the restart", extra=fields(count=len(self.kept)))
+            await self._interfaces.keep_for_restart()
+        if has_withdrawn:
+            await trio.sleep(GOSSIP_FLUSH_S)
 
     async def _elect(self) -> None:
-        requested, now = {} if self._is_stopping else self._merged, trio.current_time()
+        requested = {} if self._is_stopping else self._merged
+        now = trio.current_time()
         self._adopted = {vip: until for vip, until in self._adopted.items() if now < until and vip in self.owned()}
         self._election.trigger_at(min(self._adopted.values(), default=inf))
-        self._withdraw({*self._claims.published(), *self.owned()} - {*requested, *self._adopted, *self._kept})
+        self._withdraw(
+            {*self._claims.published(), *self.owned()} - {*requested, *self._adopted, *self.kept, *self._kept_routes}
+        )
         if requested or self._adopted:
             self._renewal.trigger_at(ceil(now) + 1)
             self._interfaces.refresh()
             self._publish_host()
             self._host = host = self._read_host()
         owned = self.owned()
-        standby = [vip for vip in requested if self._elect_one(vip, host, is_owned=vip in owned) is Action.MONITOR]
-        self._detector.watch(self._groups(standby))
-        before, self._contested = self._contested, {vip for vip in self.owned() if self.superseded_owners(vip)}
+        actions = {vip: self._elect_one(vip, host, is_owned=vip in owned) for vip in requested}
+        self._release_all({vip for vip, action in actions.items() if action is Action.RELEASE})
+        self._detector.watch(self._groups(vip for vip, action in actions.items() if action is Action.MONITOR))
+        self._note_owners()
+        before = self._contested
+        self._contested = {vip for vip in self.owned() if self.superseded_owners(vip)}
         for vip in before - self._contested:  # clients may have cached the MAC of the other owner
             self._interfaces.announce(vip)
 
     def _elect_one(self, vip: IPAddress, host: HostState, *, is_owned: bool) -> Action:
-        claim = replace(self._claims.local(vip), problem=self._problem(vip, host))
+        """Publish this host's claim for a VIP, and return the next action. The caller releases the VIP."""
+        claim = replace(
+            self._claims.local(vip),
+            reason=self._ineligibility(vip, host),
+            has_default_route=vip.version in host.default_routes,
+        )
         if vip in self._adopted:
             if not self._synced.is_set():
                 return Action.NONE
@@ -413,8 +476,8 @@ class VipController:
         action = self._decide(vip)
         is_justified = action is Action.KEEP and (is_owned or vip in self._acquiring)
         if (is_owned or claim.term) and not is_justified:
-            self._release(vip)
-        elif action is Action.ACQUIRE:
+            return Action.RELEASE
+        if action is Action.ACQUIRE:
             self._start_acquiring(vip)
         return action
 
@@ -423,13 +486,62 @@ class VipController:
             return Action.RELEASE
         return election.decide(vip, self._me, self._claims.of(vip), self._reachable(), self._preferred(vip))
 
+    def _note_owners(self) -> None:
+        before = self._last_owners
+        self._last_owners = {vip: owner for vip in self._merged if (owner := self.last_owner(vip)) is not None}
+        for vip, owner in self._last_owners.items() - before.items():
+            self.handover.owner_changed(vip, owner)
+
+    def _successors(self, vips: Iterable[IPAddress]) -> Receivers:
+        """Return the next owner of each VIP that this host still owns and can pass to another host."""
+        successors = {}
+        for vip in self.owned().intersection(vips, self._merged):
+            claims = self._claims.of(vip)
+            order = candidates(vip, claims, self._reachable() - {self._me}, self._preferred(vip))
+            if order and claimant_of(vip, claims) == self._me:
+                successors[vip] = {order[0]}
+        return successors
+
+    def _release_all(self, vips: set[IPAddress]) -> None:
+        """Release VIPs: after a handover of their connections if they have a successor, otherwise at once."""
+        successors = self._successors(vips)
+        for vip in vips - successors.keys():
+            self._release(vip)
+        if starting := {vip: peers for vip, peers in successors.items() if vip not in self._moving}:
+            self._moving |= starting.keys()
+            self._nursery.start_soon(self._move, starting)
+
+    async def _move(self, successors: Receivers) -> None:
+        try:
+            await self.handover.send(successors)
+            released = {vip: peers for vip, peers in successors.items() if self._decide(vip) is Action.RELEASE}
+            for vip in released.keys() & self.owned() - self.kept:
+                self._release(vip)
+            await self._finish_handover(released)
+        except WeaveError as exc:
+            log.warning("cannot release a VIP; retrying", extra=fields(reason=exc))
+            await trio.sleep(RENEWAL_S)
+        finally:
+            self._moving -= successors.keys()
+            self._election.trigger()
+
+    async def _finish_handover(self, vips: Collection[IPAddress]) -> None:
+        """Wait for the new owners of released VIPs, and send them the connections that began in the meantime."""
+        if not vips:
+            return
+        with trio.move_on_after(FIRST_OWNER_TIMEOUT_S):
+            await poll_until(lambda: all(map(self.owner, vips)), ANNOUNCEMENT_S / 10)
+        await trio.sleep(ANNOUNCEMENT_S)
+        await self.handover.send_new({vip: {owner} for vip in vips if (owner := self.owner(vip)) is not None})
+
     def _release(self, vip: IPAddress) -> None:
         """Stop answering ARP and NDP for a VIP, then publish the release so that the standby takes over immediately."""
-        problem = self._claims.local(vip).problem
+        claim = self._claims.local(vip)
         if vip in self.owned():
             self._interfaces.remove([vip])
-            log.info("released a VIP", extra=fields(address=vip, **({"reason": problem} if problem else {})))
-        self._claims.publish(vip, Claim(problem=problem))
+            reason = {} if claim.reason is None else {"reason": claim.reason.message}
+            log.info("released a VIP", extra=fields(address=vip, **reason))
+        self._claims.publish(vip, replace(claim, term=0, is_owner=False))
 
     def _withdraw(self, vips: Collection[IPAddress]) -> bool:
         """Release these VIPs and withdraw this host's claims for them. Return False if `vips` is empty."""
@@ -442,7 +554,8 @@ class VipController:
     def _start_acquiring(self, vip: IPAddress) -> None:
         if vip not in self._acquiring and self._decide(vip) in (Action.ACQUIRE, Action.MONITOR):
             self._acquiring.add(vip)
-            self._claims.publish(vip, Claim(election.next_term(self._claims.of(vip))))
+            term = election.next_term(self._claims.of(vip))
+            self._claims.publish(vip, replace(self._claims.local(vip), term=term, is_owner=False))
             self._nursery.start_soon(self._acquire, vip)
 
     async def _acquire(self, vip: IPAddress) -> None:
@@ -455,7 +568,7 @@ class VipController:
                 self._interfaces.announce(vip)
         except WeaveError as exc:
             log.warning("cannot acquire a VIP", extra=fields(address=vip, reason=exc))
-            self._backoffs[vip] = str(exc), "", trio.current_time() + BACKOFF_S
+            self._backoffs[vip] = Reason(Code.OTHER, (str(exc),)), trio.current_time() + BACKOFF_S
         finally:
             self._acquiring.discard(vip)
             self._election.trigger()
@@ -468,7 +581,7 @@ class VipController:
         remaining = 1 if self._claims.was_owned(vip) else FIRST_PROBES
         is_peer_replying = False
         while remaining and self._decide(vip) is Action.KEEP:
-            mac = await self._interfaces.probe(vip, with_dad=is_peer_replying and not self._is_cut_off(vip))
+            mac = await self._interfaces.probe(vip, with_dad=is_peer_replying and not self._is_partitioned(vip))
             is_peer_replying = mac is not None
             if mac is None:
                 remaining -= 1
@@ -481,7 +594,7 @@ class VipController:
 
     def _record_conflict(self, vip: IPAddress, mac: str) -> None:
         log.warning("address conflict: another machine on the LAN is using a VIP", extra=fields(address=vip, mac=mac))
-        self._backoffs[vip] = f"{IN_USE} {mac}", mac, trio.current_time() + BACKOFF_S
+        self._backoffs[vip] = Reason(Code.ADDRESS_CONFLICT, (mac,)), trio.current_time() + BACKOFF_S
         self._election.trigger()
 
     async def _renew(self) -> None:
@@ -512,19 +625,21 @@ class VipController:
 
     # --- failover ------------------------------------------------------------------------------------------------
 
-    def _groups(self, vips: Iterable[IPAddress]) -> list[Watched]:
+    def _groups(self, vips: Iterable[IPAddress]) -> list[MonitoredVips]:
         """Group the monitored VIPs by owner and NIC, so that one probe covers each group."""
-        groups, reachable = dict[tuple[PeerName, Nic, IPAddress | None], list[IPAddress]](), self._reachable()
+        groups = dict[tuple[PeerName, Nic, IPAddress | None], list[IPAddress]]()
+        reachable = self._reachable()
         for vip in vips:
-            owner, nic = claimant_of(vip, self._claims.of(vip)), self._interfaces.nic(vip)
+            owner = claimant_of(vip, self._claims.of(vip))
+            nic = self._interfaces.nic(vip)
             if owner is not None and nic is not None:
                 groups.setdefault((owner, nic, None if owner in reachable else vip), []).append(vip)
         return [
-            Watched(owner, nic, tuple(members), single is not None and not self._is_cut_off(single))
+            MonitoredVips(owner, nic, tuple(members), single is not None and not self._is_partitioned(single))
             for (owner, nic, single), members in groups.items()
         ]
 
-    def _take_over(self, group: Watched) -> None:
+    def _take_over(self, group: MonitoredVips) -> None:
         log.warning(
             "failover: the VIP owner is not responding; taking over its VIPs",
             extra=fields(owner=self._nickname(group.owner), addresses=",".join(map(str, group.vips))),

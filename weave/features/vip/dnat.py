@@ -14,16 +14,15 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.errors import WeaveError
-from weave.features.balancing.connections import BackendTracker, Destinations
+from weave.features.balancing.connections import BackendTracker, PoolSnapshot
 from weave.features.balancing.conntrack import end_stale_connections
 from weave.features.balancing.host_table import HostTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
 from weave.features.balancing.slots import assign_all
-from weave.features.vip.conntrack import StaleConnections
 from weave.features.vip.controller import VipController
 from weave.features.vip.relay import find_relays, relay_tables
 from weave.features.vip.return_path import UnreachableHosts
-from weave.features.vip.ruleset import ReturnPath, new_backends, return_path_tables
+from weave.features.vip.ruleset import MAX_NEXT_HOPS, OVERFLOW, ReturnPath, new_backends, return_path_tables
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -57,18 +56,24 @@ class DnatController:
         endpoints: Callable[[], Iterable[Endpoint]],
     ) -> None:
         """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts."""
-        self._ranges, self._bridge, self._mesh, self._me, self._vips = tuple(ranges), bridge, mesh, me, vips
+        self._ranges = tuple(ranges)
+        self._bridge = bridge
+        self._mesh = mesh
+        self._me = me
+        self._vips = vips
         self._endpoints = endpoints
         self.on_vips = Hook[[frozenset[IPAddress]]]()
         """Called with all external IPs when a frontend is added or removed."""
-        self._registry, self._backends = PoolRegistry(), BackendTracker()
+        self._registry = PoolRegistry()
+        self._backends = BackendTracker()
         self._pending_sources: set[str] = set()
         self._path: ReturnPath | None = None
         """None while the tables of the previous router process must stay unchanged."""
         self._applied_path: ReturnPath | None = None
         self._awaits_snat = False
         self._unreachable = UnreachableHosts()
-        self._stale = StaleConnections(me)
+        self._relayed_owners: Mapping[IPAddress, PeerName | None] = {}
+        """The VIP owners at the last reconcile."""
         self._dnat = HostTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
         self._return_path = ManagedTable(
             "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._return_path_tables, impact=IMPACT
@@ -86,6 +91,7 @@ class DnatController:
             "vip-conntrack", self._update_conntrack, impact="connections to removed backends of external IPs may hang"
         )
         vips.subscribe(self._owners_changed)
+        vips.handover.on_incoming.subscribe(self._dnat.await_handover)
 
     @property
     def component(self) -> Component:
@@ -96,6 +102,7 @@ class DnatController:
             containers_changed=self.containers_changed,
             tasks=(self._dnat.run, self._return_path.run, self._relay.run, self.reconciler.run, self._conntrack.run),
             channels={ENDPOINTS: self._endpoints_changed},
+            warnings=self._warnings,
         )
 
     def expect(self, source: str) -> None:
@@ -134,8 +141,10 @@ class DnatController:
     async def _reconcile(self) -> None:
         if self._path is None and self._pending_sources and self._dnat.exists():
             return
-        changes, before = self._registry.take_changes(), self._path
+        changes = self._registry.take_changes()
+        before = self._path
         self._path = path = self._next_path(changes)
+        self._relayed_owners = self._owners()
         self._relay.trigger()
         if before is None or before.members.keys() != path.members.keys():
             self.on_vips(frozenset(frontend.address for frontend in path.members))
@@ -153,7 +162,8 @@ class DnatController:
 
     def _next_path(self, changes: PoolChanges) -> ReturnPath:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
-        pools, changed = self._registry.pools, {*changes, *self._backends.former}
+        pools = self._registry.pools
+        changed = {*changes, *self._backends.former}
         self._backends.update(changes)
         if self._backends.former:
             self._backends.prune(self._container_addresses())
@@ -207,12 +217,20 @@ class DnatController:
         )
 
     async def _update_conntrack(self) -> None:
-        await self._stale.update(self._owners())
         if not self._backends.must_scan or not self.is_applied():
             return
-        if (found := self._backends.take_scan(self._container_addresses, is_complete=False)) is not None:
-            containers = [address for address in found.removed if any(address in item for item in self._ranges)]
-            await trio.to_thread.run_sync(_end_stale_connections, replace(found, removed=containers))
+        if (snapshot := self._backends.take_scan(self._container_addresses, is_complete=False)) is not None:
+            containers = [
+                address for address in snapshot.removed if any(address in network for network in self._ranges)
+            ]
+            await trio.to_thread.run_sync(_end_stale_connections, replace(snapshot, removed=containers))
+
+    def _warnings(self) -> Iterable[str]:
+        if self._return_path.loaded(VIP_RETURN_PATH) and self._return_path.kernel.keys(VIP_RETURN_PATH, OVERFLOW):
+            yield (
+                f"the return path of external IPs is full (limit: {MAX_NEXT_HOPS} connections), so new connections to "
+                "this host's backends fail; run backends on more hosts, or add the service with --near"
+            )
 
     def _container_addresses(self) -> Collection[IPAddress]:
         return {address.ip for endpoint in self._endpoints() for address in endpoint.addresses}
@@ -228,21 +246,22 @@ class DnatController:
         if (
             self._path is not None
             and self._path.members
-            and (self._find_dead_macs() != self._path.dead_macs or not self._stale.is_current(self._owners()))
+            and (self._find_dead_macs() != self._path.dead_macs or self._relayed_owners != self._owners())
         ):
             self.reconciler.trigger()
 
     def _owners(self) -> Mapping[IPAddress, PeerName | None]:
-        return {vip: self._vips.owner(vip) for vip in {frontend.address for frontend in self._registry.pools}}
+        return {vip: self._vips.last_owner(vip) for vip in {frontend.address for frontend in self._registry.pools}}
 
     def _find_dead_macs(self) -> frozenset[str]:
         """Return the bridge MACs of the failed ingress hosts, to which replies must no longer be sent."""
         owners = self._owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.superseded_owners, owners))
-        dead = self._unreachable.dead({*filter(None, owners.values())}, superseded, trio.current_time())
+        advertisers = frozenset[PeerName]().union(*map(self._vips.advertisers, owners))
+        dead = self._unreachable.dead({*filter(None, owners.values())}, superseded, trio.current_time(), advertisers)
         return frozenset(map(bridge_mac, dead - {self._me}))
 
 
-def _end_stale_connections(destinations: Destinations) -> None:
+def _end_stale_connections(snapshot: PoolSnapshot) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
-        end_stale_connections(netlink, destinations)
+        end_stale_connections(netlink, snapshot)

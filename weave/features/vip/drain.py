@@ -1,12 +1,12 @@
 """`weave drain`: take this host out of service for maintenance, until `weave drain --undo`.
 
 A drained host owns no VIP, advertises no BGP route, and its backends get no new connections. Its containers keep
-running. The setting is stored, so the host stays drained across a reboot. It is also gossiped, so every host can show
-it.
+running, and its open connections continue. The setting is stored, so the host stays drained across a reboot. It is
+also gossiped, so every host can show it.
 """
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from itertools import chain
 
 import trio
@@ -14,29 +14,38 @@ import trio
 from store import Store
 from store.changes import Delete, Put
 from weave.api.services import ServiceReport
-from weave.api.vip import DrainReport, ownerless_warnings
+from weave.api.vip import DrainReport, OpenConnections, ownerless_warnings
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
-from weave.features.vip.controller import VipController, poll_until
-from weave.hooks import Hook, QueryHook
+from weave.features.vip.controller import VipController
+from weave.hooks import AsyncHook, Hook, QueryHook
 
 log = logging.getLogger("weave.vip")
 
-TABLE, KEY = "router.drain", b"drained"
-RELEASE_TIMEOUT_S = 5.0
+TABLE = "router.drain"
+KEY = b"drained"
+RELEASE_TIMEOUT_S = 10.0
+"""Allows for both rounds of a handover, and for the election between them."""
 
 
 class HostDrain:
     """Stores whether this host is drained, and passes the setting to the features."""
 
     def __init__(self, store: Store, vips: VipController, nickname: str) -> None:
-        self._store, self._vips, self._nickname = store, vips, nickname
+        self._store = store
+        self._vips = vips
+        self._nickname = nickname
+        self._is_drained = False
         self._lock = trio.Lock()
         self.on_changed = Hook[[bool]]()
         """Called with the setting at start-up and after each command."""
         self.on_changed.subscribe(vips.drain)
         self.services = QueryHook[[], Iterable[ServiceReport]]()
         """Returns the services whose backends a drain affects."""
+        self.count_backend_connections = QueryHook[[], Awaitable[Mapping[str, int]]]()
+        """Counts the established connections of this host's backends, by service."""
+        self.update_routes = AsyncHook[[]]()
+        """Returns once the BGP routes match the setting."""
 
     @property
     def component(self) -> Component:
@@ -49,23 +58,44 @@ class HostDrain:
             owned = self._vips.owned() if is_drained else frozenset()
             with trio.CancelScope(shield=True):  # a client that disconnects must not separate the two steps
                 await self._store.commit([Put(TABLE, KEY, b"") if is_drained else Delete(TABLE, KEY)])
-                self.on_changed(is_drained)
+                self._apply(is_drained=is_drained)
             log.info("host drained" if is_drained else "host drain undone")
             with trio.move_on_after(RELEASE_TIMEOUT_S) as scope:
-                await poll_until(lambda: not (is_drained and self._vips.owned()))
+                if is_drained:
+                    await self._vips.wait_until_released()
             if scope.cancelled_caught:
                 raise EnvironmentFailure(
                     "this host is marked as drained, but has not released its VIPs within "
                     f"{RELEASE_TIMEOUT_S:g} s; for the cause, run `weave status`"
                 )
             await self._vips.wait_for_owners(owned)
+            await self.update_routes()
         released = set(map(str, owned))
         moved = [vip for vip in self._vips.reports() if vip["Address"] in released]
         return {
             "Drained": is_drained,
             "Outside": moved,
             "Warnings": [*ownerless_warnings(moved), *self._service_warnings()] if is_drained else [],
+            "Connections": await self._connections(),
         }
+
+    async def report(self) -> DrainReport:
+        """Return whether this host is drained, and the connections that still depend on it."""
+        return {"Drained": self._is_drained, "Outside": [], "Warnings": [], "Connections": await self._connections()}
+
+    async def _connections(self) -> list[OpenConnections]:
+        if not self._is_drained:
+            return []
+        counts = {
+            f"SNAT for {vip}": count for vip, count in (await self._vips.handover.dependent_connections()).items()
+        }
+        for pending in self.count_backend_connections.all():
+            counts |= {f"service {name}": count for name, count in (await pending).items()}
+        return [{"For": purpose, "Count": count} for purpose, count in sorted(counts.items()) if count]
+
+    def _apply(self, *, is_drained: bool) -> None:
+        self._is_drained = is_drained
+        self.on_changed(is_drained)
 
     def _service_warnings(self) -> Iterator[str]:
         for service in chain.from_iterable(self.services.all()):
@@ -79,4 +109,4 @@ class HostDrain:
     async def _recover(self) -> None:
         if KEY in await self._store.read(TABLE):
             log.warning("this host is drained; to end the maintenance, run `weave drain --undo`")
-            self.on_changed(True)
+            self._apply(is_drained=True)

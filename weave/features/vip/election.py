@@ -17,10 +17,8 @@ from hashlib import blake2b
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.vip import ANY_OWNER, OwnerPolicy
+from weave.features.vip.reasons import Reason
 from weave.names import PeerName
-
-BY_BGP = "it has no interface in the subnet, and announces the address by BGP"
-"""The reason in the claim of a host that advertises a VIP outside its subnets. Peers compare this text: keep it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +47,10 @@ class Claim:
     """The election term; positive while the host owns or is acquiring the VIP. Each new owner uses a higher term."""
     is_owner: bool = False
     """Whether the host already answers for the VIP."""
-    problem: str = ""
-    """Why the host is ineligible; empty if it is eligible."""
+    reason: Reason | None = None
+    """Why the host is ineligible; None if it is eligible."""
+    has_default_route: bool = False
+    """Whether the host can reach clients beyond its LANs. Older routers do not report it."""
 
 
 class Action(Enum):
@@ -71,14 +71,14 @@ def merged(requests: Sequence[VipRequest]) -> VipRequest:
         return requests[0]
     return VipRequest(
         requests[0].purpose,
-        next((item.preferred for item in requests if item.preferred), frozenset()),
-        frozenset(host for item in requests for host in item.backend_hosts),
-        frozenset(subnet for item in requests for subnet in item.subnets),
+        next((request.preferred for request in requests if request.preferred), frozenset()),
+        frozenset(host for request in requests for host in request.backend_hosts),
+        frozenset(subnet for request in requests for subnet in request.subnets),
         OwnerPolicy(
-            next((item.owners.preferred for item in requests if item.owners.preferred), ()),
-            tuple(sorted({name for item in requests for name in item.owners.excluded})),
+            next((request.owners.preferred for request in requests if request.owners.preferred), ()),
+            tuple(sorted({name for request in requests for name in request.owners.excluded})),
         ),
-        allows_bgp=any(item.allows_bgp for item in requests),
+        allows_bgp=any(request.allows_bgp for request in requests),
     )
 
 
@@ -106,7 +106,7 @@ def candidates(
     preferred: frozenset[PeerName] = frozenset(),
 ) -> list[PeerName]:
     """Return the hosts eligible to own a VIP, best first. If any preferred host is eligible, omit all other hosts."""
-    eligible = {peer for peer, claim in claims.items() if peer in reachable and not claim.problem}
+    eligible = {peer for peer, claim in claims.items() if peer in reachable and claim.reason is None}
     return sorted(eligible & preferred or eligible, key=lambda peer: _rank(vip, peer), reverse=True)
 
 

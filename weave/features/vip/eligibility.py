@@ -1,23 +1,18 @@
 """Decide whether this host is eligible to own a VIP, and through which NIC. No I/O.
 
-Each check returns the reason why the host is ineligible; an empty reason means that the host is eligible. The reasons
+Each check returns the reason why the host is ineligible; no reason means that the host is eligible. The reasons
 are gossiped in the host's claims, and `weave status services` shows them next to the host's name.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.vip.election import VipRequest
+from weave.features.vip.election import Claim, VipRequest
+from weave.features.vip.reasons import NO_INTERFACE, Code, Reason
 from weave.netlink.constants import RT_SCOPE_UNIVERSE
-from weave.netlink.replies import Address, NetworkDevice
+from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
-NO_INTERFACE = "no interface in its subnet"
-CUT_OFF = "the host is partitioned from all hosts with a backend; run `weave check`"
-"""Peers compare this text: keep it."""
-DRAINED = "the host is drained; to end the maintenance, run `weave drain --undo`"
-EXCLUDED = "the host is excluded by --exclude-host, or by the node label exclude-from-external-load-balancers"
-NEEDS_STRICT_ARP = "kube-proxy makes every node answer ARP for the address; set `ipvs.strictARP: true` in kube-proxy"
 IPVS_DEVICE = "kube-ipvs0"
 """In IPVS mode, kube-proxy adds every LoadBalancer IP to this dummy interface on every node."""
 
@@ -46,24 +41,46 @@ class HostState:
     is_drained: bool
     errors: Mapping[str, str]
     """The error of each feature whose nftables tables cannot be loaded."""
+    default_routes: frozenset[int] = frozenset()
+    """The IP versions for which the host has a default route."""
 
 
 class Lan:
     """A snapshot of this host's interfaces and addresses."""
 
-    def __init__(self, devices: Sequence[NetworkDevice], addresses: Sequence[Address], bridge: str) -> None:
+    def __init__(
+        self,
+        devices: Sequence[NetworkDevice],
+        addresses: Sequence[Address],
+        bridge: str,
+        routes: Sequence[KernelRoute] = (),
+    ) -> None:
+        """`routes` add on-link subnets. With stateful DHCPv6, the address is a /128 and only a route has the prefix."""
         self._devices = {device.index: device for device in devices}
         self.bridge_index = next((device.index for device in devices if device.name == bridge), 0)
-        self.expiring = [item for item in addresses if item.is_vip]
+        self.expiring = [address for address in addresses if address.is_vip]
         """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
-        present = [item for item in addresses if not item.is_vip and item.index in self._devices]
-        self.on_ipvs = frozenset(item.interface.ip for item in present if self._name(item) == IPVS_DEVICE)
-        self.local = {item.interface.ip: self._name(item) for item in present if self._name(item) != IPVS_DEVICE}
+        present = [address for address in addresses if not address.is_vip and address.index in self._devices]
+        self.on_ipvs = frozenset(address.interface.ip for address in present if self._name(address) == IPVS_DEVICE)
+        self.local = {
+            address.interface.ip: self._name(address) for address in present if self._name(address) != IPVS_DEVICE
+        }
         """The host's permanent addresses, with the interface name."""
         self._connected = [
-            item for item in present if item.scope == RT_SCOPE_UNIVERSE and item.interface.ip in self.local
+            address for address in present if address.scope == RT_SCOPE_UNIVERSE and address.interface.ip in self.local
         ]
-        addressed = [self._devices[item.index] for item in self._connected]
+        self._subnets = [(address.interface.network, address) for address in self._connected]
+        self._subnets += [
+            (route.destination, address)
+            for route in routes
+            for address in self._connected
+            if route.gateway is None
+            and route.destination.prefixlen
+            and (route.device, route.destination.version) == (address.index, address.interface.version)
+            and address.interface.network.num_addresses == 1
+            and address.interface.ip in route.destination
+        ]
+        addressed = [self._devices[address.index] for address in self._connected]
         self.macs = tuple(
             dict.fromkeys(
                 device.mac
@@ -76,30 +93,30 @@ class Lan:
     def _name(self, address: Address) -> str:
         return self._devices[address.index].name
 
-    def find_nic(self, vip: IPAddress) -> Nic | str:
+    def find_nic(self, vip: IPAddress) -> Nic | Reason:
         """Return the NIC for a VIP, or the reason why there is none."""
         if vip in self.local:
-            return f"the address is a permanent address of {self.local[vip]}"
+            return Reason(Code.PERMANENT_ADDRESS, (self.local[vip],))
         reason = NO_INTERFACE
-        for item in self._connected:
-            if vip not in item.interface.network:
+        for subnet, address in self._subnets:
+            if vip not in subnet:
                 continue
-            device = self._devices[item.index]
-            if item.index == self.bridge_index:
-                return "the address is in a container subnet"
+            device = self._devices[address.index]
+            if address.index == self.bridge_index:
+                return Reason(Code.CONTAINER_SUBNET)
             if role := self.reserved_role(vip):
-                return f"the address is {role}"
+                return Reason(Code.RESERVED_ADDRESS, (role,))
             if not (device.is_up and device.has_carrier):
-                reason = f"{device.name} has no carrier"
+                reason = Reason(Code.NO_CARRIER, (device.name,))
             elif not device.has_arp or device.is_loopback:
-                reason = f"{device.name} does not use ARP or NDP"
+                reason = Reason(Code.NO_ARP, (device.name,))
             else:
-                return Nic(device.index, device.name, device.mac, item.interface.ip)
+                return Nic(device.index, device.name, device.mac, address.interface.ip)
         return reason
 
     def reserved_role(self, address: IPAddress) -> str:
         """Return text such as "the broadcast address of SUBNET" if a connected subnet reserves the address, or ""."""
-        for network in (item.interface.network for item in self._connected):
+        for network, _ in self._subnets:
             if network.num_addresses <= 2:  # a point-to-point link reserves no address (RFC 3021, RFC 6164)
                 continue
             if address == network.network_address:
@@ -109,31 +126,29 @@ class Lan:
         return ""
 
 
-def forwarding_problem(version: int, defaults: Collection[IPNetwork], *, is_exposed: bool, is_forwarding: bool) -> str:
-    """Return why this host cannot forward between the LAN and containers, or "". `defaults` are the default subnets."""
-    subnet = next((subnet for subnet in defaults if subnet.version == version), None)
-    if subnet is None:
-        return f"the container network has no IPv{version} subnet"
-    if not is_exposed:
-        command = "weave expose" if version == 4 else f"weave expose net:{subnet}"
-        return f"the host has no IPv{version} address on the container network; run `{command}`"
-    if is_forwarding:
-        return ""
-    if version == 4:
-        return "IPv4 forwarding is disabled; set net.ipv4.ip_forward=1"
-    return (
-        "IPv6 forwarding is disabled; first set accept_ra=2 on the uplink, so that the host keeps its default "
-        "route, then set net.ipv6.conf.all.forwarding=1"
-    )
-
-
-def host_problem(vip: IPAddress, request: VipRequest, host: HostState, defaults: Collection[IPNetwork]) -> str:
-    """Return why this host cannot forward to the backends of a VIP; empty if it can."""
-    if problem := forwarding_problem(
-        vip.version, defaults, is_exposed=vip.version in host.exposed, is_forwarding=vip.version in host.forwarding
-    ):
-        return problem
-    needed = sorted((subnet for subnet in request.subnets if subnet.version == vip.version), key=str)
+def forwarding_reason(
+    vip: IPAddress, request: VipRequest, host: HostState, defaults: Collection[IPNetwork]
+) -> Reason | None:
+    """Return why this host cannot forward to the backends of a VIP, or None. `defaults` are the default subnets."""
+    version = vip.version
+    default = next((subnet for subnet in defaults if subnet.version == version), None)
+    if default is None:
+        return Reason(Code.NO_CONTAINER_SUBNET, (str(version),))
+    if version not in host.exposed:
+        command = "weave expose" if version == 4 else f"weave expose net:{default}"
+        return Reason(Code.NOT_EXPOSED, (str(version), command))
+    if version not in host.forwarding:
+        return Reason(Code.IPV4_FORWARDING_OFF if version == 4 else Code.IPV6_FORWARDING_OFF)
+    needed = sorted((subnet for subnet in request.subnets if subnet.version == version), key=str)
     if needed and host.subnets.isdisjoint(needed):
-        return f"the host has no address in the service's subnet; run `weave expose net:{needed[0]}`"
-    return ""
+        return Reason(Code.NOT_IN_SERVICE_SUBNET, (str(needed[0]),))
+    return None
+
+
+def default_route_reason(vip: IPAddress, host: HostState, others: Iterable[Claim]) -> Reason | None:
+    """Return a reason if this host has no default route, while one of the `others` is eligible and has one."""
+    if vip.version in host.default_routes:
+        return None
+    if any(claim.has_default_route and claim.reason is None for claim in others):
+        return Reason(Code.NO_DEFAULT_ROUTE, (str(vip.version),))
+    return None

@@ -18,10 +18,11 @@ import trio
 from weave.addresses import IPAddress
 from weave.controllers.rpc import Body, RpcChannel, call_all
 from weave.errors import WeaveError
-from weave.features.vip.eligibility import NO_INTERFACE, Nic
+from weave.features.vip.eligibility import Nic
 from weave.features.vip.gossip import CHANNEL, decode_vip
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, Interfaces
 from weave.features.vip.lan import LEASE_S
+from weave.features.vip.reasons import NO_INTERFACE
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -42,7 +43,7 @@ MAX_WITNESSES = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class MonitoredVips:
     """A group of VIPs with the same owner and NIC. The standby probes only the first VIP of the group."""
 
     owner: PeerName
@@ -80,19 +81,22 @@ class FailureDetector:
         me: PeerName,
         interfaces: Interfaces,
         is_answered: Callable[[IPAddress], Awaitable[bool]],
-        on_failed: Callable[[Watched], None],
+        on_failed: Callable[[MonitoredVips], None],
     ) -> None:
         """Create the failure detector, which calls `on_failed` when the owner of a group of VIPs has failed.
 
         `is_answered` returns whether this host claims a VIP or gets a reply when it probes the VIP.
         """
-        self._mesh, self._me, self._interfaces = mesh, me, interfaces
-        self._is_answered, self._on_failed = is_answered, on_failed
-        self._watched: dict[Watched, _Probes] = {}
+        self._mesh = mesh
+        self._me = me
+        self._interfaces = interfaces
+        self._is_answered = is_answered
+        self._on_failed = on_failed
+        self._watched: dict[MonitoredVips, _Probes] = {}
         self.rpc = RpcChannel(mesh, CHANNEL, self._respond)
         self.reconciler = Reconciler("vip-monitor", self._monitor, impact="VIPs may not fail over to this host")
 
-    def watch(self, groups: Sequence[Watched]) -> None:
+    def watch(self, groups: Sequence[MonitoredVips]) -> None:
         """Replace the groups of VIPs whose owners this host monitors."""
         self._watched = {group: self._watched.get(group) or _Probes() for group in groups}
         if groups:
@@ -122,11 +126,13 @@ class FailureDetector:
                 for group, probes in suspects:
                     nursery.start_soon(self._confirm, group, probes)
 
-    def _probe(self, group: Watched, probes: _Probes) -> bool:
+    def _probe(self, group: MonitoredVips, probes: _Probes) -> bool:
         """Check the reply to the last probe of a VIP, and probe again; return whether too many replies are missing."""
-        prober, vip = self._interfaces.prober, group.vips[0]
+        prober = self._interfaces.prober
+        vip = group.vips[0]
         if reply := prober.reply(group.nic, vip, probes.last):
-            probes.missed, probes.source = 0, reply.source
+            probes.missed = 0
+            probes.source = reply.source
         elif probes.last:
             probes.missed += 1
         try:
@@ -136,7 +142,7 @@ class FailureDetector:
             probes.last = probes.missed = 0
         return probes.missed >= MISSED_PROBES
 
-    async def _confirm(self, group: Watched, probes: _Probes) -> None:
+    async def _confirm(self, group: MonitoredVips, probes: _Probes) -> None:
         """Ask the other peers to probe the VIP, and report the owner as failed if they also get no reply."""
         peers = self._peers()
         witnesses = sorted(peers - {group.owner})[:MAX_WITNESSES]
@@ -150,7 +156,7 @@ class FailureDetector:
         if is_confirmed(witnesses, results) and group in self._watched:
             self._on_failed(group)
 
-    async def _is_only_slow(self, group: Watched, probes: _Probes) -> bool:
+    async def _is_only_slow(self, group: MonitoredVips, probes: _Probes) -> bool:
         """Return whether a VIP's owner is slow rather than dead.
 
         A slow owner answers an ARP or NDP probe for its own IP, and has missed the VIP's probes for at most `LEASE_S`.
@@ -170,4 +176,4 @@ class FailureDetector:
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
         vip = decode_vip(expect_bytes(request.get("address"), "a VIP", most=16))
-        return {"sees": await self._is_answered(vip), "lan": self._interfaces.place(vip) != NO_INTERFACE}
+        return {"sees": await self._is_answered(vip), "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE}

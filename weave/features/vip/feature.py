@@ -12,6 +12,7 @@ from weave.features.vip.dnat import DnatController
 from weave.features.vip.drain import HostDrain
 from weave.features.vip.load_balancers import LoadBalancers
 from weave.features.vip.reply_routes import ReplyRoutes
+from weave.features.vip.reverse_path import ReversePathRoute
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -49,18 +50,20 @@ class Vips:
         self.drain = HostDrain(store, self.controller, settings.nickname)
         self.components = (
             self.drain.component,
+            self.controller.handover.component,
             self.controller.component,
             self.dnat.component,
             reply_routes.component,
+            ReversePathRoute(settings.bridge, settings.container_ranges, self.controller).component,
             self.load_balancers.component,
         )
 
-    def prepare_restart(self) -> None:
-        """Keep the VIPs of LoadBalancer services after the shutdown, because Kubernetes restarts the router.
+    def prepare_stop(self, *, is_restart: bool) -> None:
+        """Choose the VIPs that stay on this host after the shutdown. All others are handed over.
 
-        A failover would reset the connections that this host masquerades, and the connections to this host's pods.
+        The VIPs of LoadBalancer services always stay, because Kubernetes starts the router again.
         """
-        self.controller.keep_at_shutdown(self.load_balancers.vips)
+        self.controller.keep_at_shutdown(self.controller.requested() if is_restart else self.load_balancers.vips)
 
     def advertised(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""

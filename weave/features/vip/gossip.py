@@ -1,7 +1,8 @@
 """The wire format of the gossip channel `outside`, which carries the VIP election. Unknown map keys are skipped.
 
 key    the VIP, 4 or 16 bytes
-value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is ineligible}
+value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is ineligible, as text for older routers,
+            "c": the code of that reason, "a": its data, "r": whether the host has a default route}
 
 key    m
 value  map {"m": the MACs of the host's interfaces, "d": whether the host is drained}
@@ -15,6 +16,7 @@ from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, OwnerPolicy,
 from weave.controllers.lww import Codec
 from weave.errors import LocalError
 from weave.features.vip.election import Claim
+from weave.features.vip.reasons import BY_BGP, PARTITIONED, TEMPLATES, Code, Reason
 from weave.wire import (
     Plain,
     WireError,
@@ -31,9 +33,16 @@ from weave.wire import (
 CHANNEL = "outside"
 """The name of the gossip channel, and of the RPC by which a standby confirms an owner's failure."""
 HOST_KEY = b"m"
-MAX_PROBLEM_CHARACTERS = 200
+MAX_REASON_CHARACTERS = 200
+MAX_REASON_DATA = 8
 MAX_MACS = 64
 MAC_BYTES = 6
+_COMPARED_TEXTS = {
+    BY_BGP: "it has no interface in the subnet, and announces the address by BGP",
+    PARTITIONED: "the host is partitioned from all hosts with a backend; run `weave check`",
+}
+"""The texts that routers without reason codes send and compare. They must never change."""
+_CONFLICT_PREFIX = "the address is used by "
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,16 +64,49 @@ def decode_vip(packed: bytes) -> IPAddress:
 
 def encode_claim(claim: Claim) -> bytes:
     """Encode a host's claim for a VIP."""
-    return pack({"t": claim.term, "h": claim.is_owner, "p": claim.problem[:MAX_PROBLEM_CHARACTERS]})
+    body: dict[str, Plain] = {"t": claim.term, "h": claim.is_owner, "p": "", "r": claim.has_default_route}
+    if (reason := claim.reason) is not None:
+        body |= {"p": _wire_text(_legacy_text(reason)), "c": reason.code.value, "a": [*map(_wire_text, reason.data)]}
+    return pack(body)
 
 
 def decode_claim(value: bytes) -> Claim:
     """Decode a host's claim for a VIP; raise `WireError` if it is invalid."""
     body = expect_map(unpack(value), "a VIP claim")
-    problem = expect_str(body.get("p", ""), "the reason in a VIP claim", most=MAX_PROBLEM_CHARACTERS)
-    if not problem.isprintable():
-        raise WireError("invalid VIP claim: the reason field contains unprintable characters")
-    return Claim(expect_int(body.get("t"), "a term"), expect_bool(body.get("h"), "the owner flag"), problem)
+    return Claim(
+        expect_int(body.get("t"), "a term"),
+        expect_bool(body.get("h"), "the owner flag"),
+        _decode_reason(body),
+        expect_bool(body.get("r", False), "the default route flag"),
+    )
+
+
+def _wire_text(text: str) -> str:
+    return (text if text.isprintable() else repr(text))[:MAX_REASON_CHARACTERS]
+
+
+def _legacy_text(reason: Reason) -> str:
+    if reason.code is Code.ADDRESS_CONFLICT:
+        return _CONFLICT_PREFIX + reason.data[0]
+    return _COMPARED_TEXTS.get(reason) or reason.message or reason.code.value  # an empty text means eligible
+
+
+def _decode_reason(body: Mapping[str, object]) -> Reason | None:
+    """Decode the reason of a claim. For an older or newer router without a known code, translate or keep its text."""
+    text = expect_str(body.get("p", ""), "the reason in a VIP claim", most=MAX_REASON_CHARACTERS)
+    code = expect_str(body.get("c", ""), "the code of a reason")
+    data = tuple(
+        expect_str(value, "the data of a reason", most=MAX_REASON_CHARACTERS)
+        for value in expect_list(body.get("a", []), "the data of a reason", most=MAX_REASON_DATA)
+    )
+    if code in TEMPLATES and len(data) >= TEMPLATES[Code(code)].count("{}"):
+        return Reason(Code(code), data)
+    if text.startswith(_CONFLICT_PREFIX):
+        return Reason(Code.ADDRESS_CONFLICT, (text.removeprefix(_CONFLICT_PREFIX),))
+    for reason, compared in _COMPARED_TEXTS.items():
+        if text == compared:
+            return reason
+    return Reason(Code.OTHER, (text,)) if text else None
 
 
 def encode_host(entry: HostEntry) -> bytes:
@@ -77,8 +119,8 @@ def decode_host(value: bytes) -> HostEntry:
     body = expect_map(unpack(value), "the MACs of a host")
     return HostEntry(
         frozenset(
-            expect_bytes(item, "a MAC", size=MAC_BYTES).hex(":")
-            for item in expect_list(body.get("m"), "MACs", most=MAX_MACS)
+            expect_bytes(mac, "a MAC", size=MAC_BYTES).hex(":")
+            for mac in expect_list(body.get("m"), "MACs", most=MAX_MACS)
         ),
         expect_bool(body.get("d", False), "the drain flag"),
     )
@@ -93,8 +135,8 @@ def decode_owners(body: Mapping[str, object]) -> OwnerPolicy:
     """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
     preferred, excluded = (
         [
-            expect_str(item, "a nickname", most=MAX_NICKNAME_CHARACTERS)
-            for item in expect_list(body.get(key, []), "nicknames", most=MAX_NAMED_HOSTS)
+            expect_str(nickname, "a nickname", most=MAX_NICKNAME_CHARACTERS)
+            for nickname in expect_list(body.get(key, []), "nicknames", most=MAX_NAMED_HOSTS)
         ]
         for key in ("hp", "hx")
     )

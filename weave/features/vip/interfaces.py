@@ -13,13 +13,14 @@ from math import inf
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPNetwork
 from weave.errors import EnvironmentFailure
 from weave.features.vip import lan
 from weave.features.vip.arp_ndp import Packet
-from weave.features.vip.eligibility import NEEDS_STRICT_ARP, Lan, Nic
+from weave.features.vip.eligibility import Lan, Nic
 from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
-from weave.features.vip.packet_sockets import Frames, Prober, Responder
+from weave.features.vip.packet_sockets import FrameFilter, Prober, Responder
+from weave.features.vip.reasons import Code, Reason
 from weave.logs import fields
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
 from weave.netlink.connection import Netlink
@@ -45,13 +46,15 @@ PROBES_PER_RENEWAL = 8
 class Interfaces:
     """Manages the kernel state of the VIPs that this host owns."""
 
-    def __init__(self, bridge: str, on_dad: Callable[[IPAddress, str], None]) -> None:
-        """`on_dad` is called with the VIP and the sender's MAC when a DAD probe for an owned VIP arrives."""
-        self._bridge, self._on_dad = bridge, on_dad
+    def __init__(self, bridge: str, ranges: Collection[IPNetwork], on_dad: Callable[[IPAddress, str], None]) -> None:
+        """`ranges` are the container ranges. `on_dad` gets the owned VIP of a DAD probe, and the sender's MAC."""
+        self._bridge = bridge
+        self._ranges = ranges
+        self._on_dad = on_dad
         self.lan = Lan((), (), bridge)
         self.prober = Prober(lambda: self.lan.macs)
-        self._placement: dict[IPAddress, Nic | str] = {}
-        """A cache of `place`."""
+        self._nic_cache: dict[IPAddress, Nic | Reason] = {}
+        """A cache of `nic_or_reason`."""
         self._owned: dict[IPAddress, Nic] = {}
         self._expires_at = self._resync_at = -inf
         self._conflict_probes: dict[IPAddress, int] = {}
@@ -64,7 +67,8 @@ class Interfaces:
     @contextmanager
     def running(self, nursery: trio.Nursery) -> Iterator[None]:
         """Keep the netlink and packet sockets open. Tasks in `nursery` send ARP and NDP replies and announcements."""
-        self._nursery, self._responder = nursery, Responder(nursery, self._should_answer)
+        self._nursery = nursery
+        self._responder = Responder(nursery, self._should_answer)
         with ExitStack() as self._cleanup, Netlink() as self._netlink:
             self._cleanup.callback(self.prober.retain, ())
             yield
@@ -81,11 +85,12 @@ class Interfaces:
         self._is_stale |= lan.has_changed(self._listener)
         if not self._is_stale:
             return False
-        known = [*self._placement]
+        known = [*self._nic_cache]
         self._read_lan()
         self.prober.retain({nic for vip in known if (nic := self.nic(vip)) is not None})
         self._expire()
-        before, self._owned = self._owned, {vip: nic for vip in self._owned if (nic := self.nic(vip)) is not None}
+        before = self._owned
+        self._owned = {vip: nic for vip in self._owned if (nic := self.nic(vip)) is not None}
         try:
             if before:
                 self._sync()
@@ -98,26 +103,31 @@ class Interfaces:
         return True
 
     def _read_lan(self) -> None:
-        self.lan, self._placement = lan.read_lan(self._netlink, self._bridge), {}
+        self.lan = lan.read_lan(self._netlink, self._bridge)
+        self._nic_cache = {}
 
-    def place(self, vip: IPAddress) -> Nic | str:
+    def nic_or_reason(self, vip: IPAddress) -> Nic | Reason:
         """Return the NIC for a VIP, or the reason why there is none, as of the last `refresh`."""
-        if vip not in self._placement:
-            self._placement[vip] = self.lan.find_nic(vip)
-        nic = self._placement[vip]
+        if vip not in self._nic_cache:
+            self._nic_cache[vip] = self.lan.find_nic(vip)
+        nic = self._nic_cache[vip]
         if (
             isinstance(nic, Nic)
             and vip.version == 4
             and vip in self.lan.on_ipvs
             and answers_arp_for_other_interfaces(nic.device)
         ):
-            return NEEDS_STRICT_ARP
+            return Reason(Code.NEEDS_STRICT_ARP)
         return nic
 
     def nic(self, vip: IPAddress) -> Nic | None:
         """Return the NIC for a VIP, if there is one."""
-        nic = self.place(vip)
+        nic = self.nic_or_reason(vip)
         return nic if isinstance(nic, Nic) else None
+
+    def has_default_route(self, version: int) -> bool:
+        """Return whether this host has a route to the Internet for an IP version."""
+        return lan.has_default_route(self._netlink, version)
 
     async def probe(self, vip: IPAddress, *, with_dad: bool = False) -> str | None:
         """Probe a VIP by ARP or NDP; return the MAC of the machine that replies, or None."""
@@ -146,10 +156,10 @@ class Interfaces:
         """
         routed = lan.routed_vips(self._netlink)
         self._read_lan()
-        found = {item.interface.ip for item in self.lan.expiring}
-        if LEASE_ADDRESS in found:
-            found |= {vip for vip, device in routed.items() if device == self.lan.bridge_index}
-        nics = {vip: nic for vip in found - {LEASE_ADDRESS} if (nic := self.nic(vip)) is not None}
+        previous = {address.interface.ip for address in self.lan.expiring}
+        if LEASE_ADDRESS in previous:
+            previous |= {vip for vip, device in routed.items() if device == self.lan.bridge_index}
+        nics = {vip: nic for vip in previous - {LEASE_ADDRESS} if (nic := self.nic(vip)) is not None}
         probes = {vip: self.prober.send_probe(nic, vip) for vip, nic in nics.items()}
         if probes:
             await trio.sleep(PROBE_TIMEOUT_S)
@@ -167,6 +177,7 @@ class Interfaces:
             self._renew_lease()
             self._listen()
             lan.add_vips(self._netlink, {vip: nic}, self.lan.bridge_index)
+            self._sync_rules()
         except EnvironmentFailure:
             self.remove([vip])
             raise
@@ -178,10 +189,12 @@ class Interfaces:
             del self._owned[vip]
             self._conflict_probes.pop(vip, None)
         self._listen()
+        self._sync_rules()
 
     async def keep_for_restart(self) -> None:
         """Let the kernel answer ARP and NDP for this host's VIPs until the next router process adopts the VIPs."""
-        kept, self._owned = self._owned, {}
+        kept = self._owned
+        self._owned = {}
         pending = {vip: nic for vip, nic in kept.items() if vip.version == 6}
         try:
             lan.extend_lease(self._netlink, kept)
@@ -228,23 +241,30 @@ class Interfaces:
             self._renew_lease()
         lan.add_vips(self._netlink, self._owned, self.lan.bridge_index)
         self._listen()
+        self._sync_rules()
         lan.remove_others(
             self._netlink,
             self._owned,
             self.lan.bridge_index,
             [
-                item
-                for item in self.lan.expiring
-                if item.interface.ip != LEASE_ADDRESS and self.nic(item.interface.ip) is not None
+                address
+                for address in self.lan.expiring
+                if address.interface.ip != LEASE_ADDRESS and self.nic(address.interface.ip) is not None
             ],
         )
 
+    def _sync_rules(self) -> None:
+        lan.sync_rules(self._netlink, self._owned, self._ranges, self.lan.bridge_index)
+
     def _listen(self) -> None:
-        frames = {nic: Frames.ARP_DAD if vip.version == 4 else Frames.SOLICITATIONS for vip, nic in self._owned.items()}
+        frames = {
+            nic: FrameFilter.ARP_DAD if vip.version == 4 else FrameFilter.SOLICITATIONS
+            for vip, nic in self._owned.items()
+        }
         self._responder.listen(
             frames
             | {
-                self._owned[vip]: Frames.ARP_REQUESTS
+                self._owned[vip]: FrameFilter.ARP_REQUESTS
                 for vip in self.lan.on_ipvs & self._owned.keys()
                 if vip.version == 4
             }
@@ -273,7 +293,8 @@ class Interfaces:
             if vip in self._owned
         }
         self._unprobed = self._unprobed or [*self._owned]
-        chosen, self._unprobed = self._unprobed[:PROBES_PER_RENEWAL], self._unprobed[PROBES_PER_RENEWAL:]
+        chosen = self._unprobed[:PROBES_PER_RENEWAL]
+        self._unprobed = self._unprobed[PROBES_PER_RENEWAL:]
         self._conflict_probes = {
             vip: self.prober.send_probe(self._owned[vip], vip) for vip in chosen if vip in self._owned
         }

@@ -10,21 +10,25 @@ Proxy ARP needs the route, and the IPv4 route needs the lease address. So if the
 stops answering after `LEASE_S`, and another host can take over. Proxy NDP cannot be made to expire, so it stays
 disabled and the router answers neighbour solicitations itself.
 
+With source routing (`ip rule add from SUBNET table 102`), the host's own rule would hide the main table from packets of
+that subnet. The owner then puts `ip rule add to VIP lookup main` before it, and the same rule for the container ranges.
+
 For a graceful restart, the router extends the lease to `RESTART_LEASE_S`. It also adds each IPv6 VIP to the NIC with
 that lifetime, and deletes the address's local route: the kernel then answers NDP, but delivers no packet to a socket.
 """
 
 import errno
 import socket
-from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Address
+from collections.abc import Collection, Mapping, Sequence
+from ipaddress import IPv4Address, IPv6Address
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.vip.eligibility import Lan, Nic
+from weave.features.vip.uplinks import CONFIGURED_PROTOCOLS, RULE_PRIORITY
 from weave.net.host import inspection
 from weave.net.host.sysctl import has_ipv6
 from weave.netlink import constants as nl
-from weave.netlink import messages, vips
+from weave.netlink import messages, policy_routing, vips
 from weave.netlink.codec import KernelReply, Message, read_header
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen, receive_notifications
@@ -33,26 +37,53 @@ from weave.netlink.replies import Address, read_address, read_neighbour, read_ro
 LEASE_ADDRESS = IPv4Address("169.254.67.83")
 LEASE_S = 6
 RESTART_LEASE_S = 60
-"""The time for replacing the router's pod. The DNAT rules are not updated in the meantime, so the time is limited."""
+"""The time for a restart or an upgrade. The DNAT rules are not updated in the meantime, so the time is limited."""
+_INTERNET: Mapping[int, IPAddress] = {4: IPv4Address("192.88.99.1"), 6: IPv6Address("2001:2::1")}
+"""Reserved global addresses, which only a default route covers. They are looked up, and never sent to."""
+_MAIN_RULE_PRIORITY = 32766
 _ALREADY_GONE = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL)
 
 
 def read_lan(netlink: Netlink, bridge: str) -> Lan:
     """Read the interfaces and their addresses. `bridge` is the name of the container bridge."""
     addresses = map(read_address, netlink.dump(messages.dump_addresses(), "list addresses"))
-    return Lan(inspection.links(netlink), [*filter(None, addresses)], bridge)
+    routes = (
+        read_route(body)
+        for protocol in (sorted(CONFIGURED_PROTOCOLS) if has_ipv6() else ())  # a routing daemon may have a million
+        for body in netlink.dump(vips.dump_routes(6, protocol), "list the on-link IPv6 routes")
+    )
+    return Lan(inspection.links(netlink), [*filter(None, addresses)], bridge, [*filter(None, routes)])
+
+
+def has_default_route(netlink: Netlink, version: int) -> bool:
+    """Return whether the kernel finds a route to the Internet."""
+    try:
+        netlink.query(messages.get_route(_INTERNET[version]), "look up the default route")
+    except NetlinkFailure as exc:
+        if exc.code not in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL):  # last: blackhole
+            raise
+        return False
+    return True
 
 
 def watch_lan() -> socket.socket:
     """Open a netlink socket that receives the change notifications that `has_changed` reads."""
     return listen(
         nl.NETLINK_ROUTE,
-        (nl.RTNLGRP_LINK, nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV6_IFADDR, nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE),
+        (
+            nl.RTNLGRP_LINK,
+            nl.RTNLGRP_IPV4_IFADDR,
+            nl.RTNLGRP_IPV6_IFADDR,
+            nl.RTNLGRP_IPV4_ROUTE,
+            nl.RTNLGRP_IPV6_ROUTE,
+            nl.RTNLGRP_IPV4_RULE,
+            nl.RTNLGRP_IPV6_RULE,
+        ),
     )
 
 
 def has_changed(listener: socket.socket) -> bool:
-    """Return whether an interface or an address has changed, or a VIP has lost its route, since the last call."""
+    """Return whether an interface, address, ip rule or relevant route has changed since the last call."""
     notifications = receive_notifications(listener)
     return notifications is None or any(map(is_change, notifications))
 
@@ -60,8 +91,13 @@ def has_changed(listener: socket.socket) -> bool:
 def is_change(notification: KernelReply) -> bool:
     """Return whether a netlink notification requires a VIP resync. Lease renewals and unrelated routes do not."""
     if notification.kind in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
-        protocol: int = read_header(messages.ROUTE, notification.body)[5]
+        family, _, _, _, _, protocol, *_ = read_header(messages.ROUTE, notification.body)
+        if family == nl.AF_INET6 and protocol in CONFIGURED_PROTOCOLS:  # it may be an on-link route
+            return True
         return notification.kind == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
+    if notification.kind == nl.RTM_NEWRULE:
+        rule = policy_routing.read_rule(notification.body)
+        return not rule.is_weave and rule.priority != RULE_PRIORITY
     return notification.kind != nl.RTM_NEWADDR or LEASE_ADDRESS.packed not in notification.body
 
 
@@ -99,7 +135,10 @@ def delete_local_route(netlink: Netlink, vip: IPAddress, nic: Nic) -> bool:
 
 def end_lease(netlink: Netlink) -> None:
     """Stop the kernel from answering ARP and NDP for the VIPs that a stopped router has kept."""
-    _delete(netlink, [messages.delete_address(item.index, item.interface) for item in read_lan(netlink, "").expiring])
+    _delete(
+        netlink,
+        [messages.delete_address(address.index, address.interface) for address in read_lan(netlink, "").expiring],
+    )
 
 
 def add_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> None:
@@ -150,18 +189,47 @@ def remove_others(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: int, 
     _delete(
         netlink,
         [
-            *(messages.delete_address(item.index, item.interface) for item in legacy),
+            *(messages.delete_address(address.index, address.interface) for address in legacy),
             *(
-                vips.delete_proxy(item.device, item.address)
-                for item in proxies
-                if item is not None
-                and item.protocol == messages.PROTOCOL
-                and routed.get(item.address, bridge) == bridge
-                and (item.address not in keep or keep[item.address].index != item.device)
+                vips.delete_proxy(proxy.device, proxy.address)
+                for proxy in proxies
+                if proxy is not None
+                and proxy.protocol == messages.PROTOCOL
+                and routed.get(proxy.address, bridge) == bridge
+                and (proxy.address not in keep or keep[proxy.address].index != proxy.device)
             ),
             *(vips.delete_route(bridge, vip) for vip, device in routed.items() if device == bridge and vip not in keep),
         ],
     )
+
+
+def sync_rules(netlink: Netlink, owned: Collection[IPAddress], ranges: Collection[IPNetwork], bridge: int) -> None:
+    """Route packets to the owned VIPs and to the containers by the main table, if the host has ip rules of its own."""
+    for version in _versions():
+        bodies = netlink.dump(policy_routing.dump_rules(version), "list ip rules")
+        rules = [policy_routing.read_rule(body) for body in bodies]
+        present = {(rule.priority, rule.destination) for rule in rules if rule.is_weave and rule.destination}
+        foreign = [
+            rule.priority
+            for rule in rules
+            if not rule.is_weave and rule.priority not in (0, RULE_PRIORITY) and rule.priority < _MAIN_RULE_PRIORITY
+        ]
+        destinations = [ip_network(vip) for vip in owned if vip.version == version]
+        if destinations:
+            destinations += [network for network in ranges if network.version == version]
+        desired = {(min(foreign) - 1, destination) for destination in destinations if foreign}
+        netlink.run([policy_routing.add_main_rule(*rule) for rule in desired - present], "add an ip rule for a VIP")
+        if present - desired and all(device == bridge for device in routed_vips(netlink).values()):
+            _delete(netlink, [policy_routing.delete_main_rule(*rule) for rule in present - desired])
+
+
+def remove_kept_vips() -> None:
+    """Remove the VIPs that a stopped router has kept, for `weave reset`. The bridge must be deleted already."""
+    with Netlink() as netlink:
+        remove_others(netlink, {}, 0, ())
+        sync_rules(netlink, (), (), 0)
+        if not routed_vips(netlink):  # otherwise a second router on this host uses the lease
+            end_lease(netlink)
 
 
 def _versions() -> tuple[int, ...]:

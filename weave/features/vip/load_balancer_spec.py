@@ -53,10 +53,10 @@ class BalancedService:
     """The nodes that must not own or advertise the VIPs, in lower case."""
 
 
-def read_service(item: Fields) -> BalancedService:
+def read_service(document: Fields) -> BalancedService:
     """Parse a LoadBalancer service that the Kubernetes agent has sent; raise `LocalError` if it is invalid."""
     ports = {}
-    for port in (*item.objects("ports"), *item.objects("extended_ports")):
+    for port in (*document.objects("ports"), *document.objects("extended_ports")):
         protocol = port.text("protocol")
         if protocol not in PROTOCOL_NUMBERS:
             raise invalid(f"{port.name('protocol')} should be one of {', '.join(PROTOCOL_NUMBERS)}")
@@ -66,36 +66,36 @@ def read_service(item: Fields) -> BalancedService:
             for address in _addresses(backend)
         )
     return BalancedService(
-        item.text("service"),
-        _addresses(item),
+        document.text("service"),
+        _addresses(document),
         ports,
-        frozenset(item.texts("nodes")),
-        is_local=bool(item.flag("local")),
-        is_sticky=bool(item.flag("sticky")),
-        sources=_sources(item),
-        excluded=frozenset(map(str.lower, item.texts("excluded"))),
+        frozenset(document.texts("nodes")),
+        is_local=bool(document.flag("local")),
+        is_sticky=bool(document.flag("sticky")),
+        sources=_sources(document),
+        excluded=frozenset(map(str.lower, document.texts("excluded"))),
     )
 
 
-def _port(item: Fields) -> int:
-    number = item.number("port", MAX_PORT)
+def _port(document: Fields) -> int:
+    number = document.number("port", MAX_PORT)
     if not number:
-        raise invalid(f"{item.name('port')} must be a port number from 1 to {MAX_PORT}")
+        raise invalid(f"{document.name('port')} must be a port number from 1 to {MAX_PORT}")
     return number
 
 
-def _sources(item: Fields) -> tuple[IPNetwork, ...] | None:
+def _sources(document: Fields) -> tuple[IPNetwork, ...] | None:
     try:
-        return tuple(map(parse_network, item.texts("sources"))) if "sources" in item.values else None
+        return tuple(map(parse_network, document.texts("sources"))) if "sources" in document.values else None
     except LocalError as exc:
-        raise invalid(f"{item.name('sources')}: {exc}") from exc
+        raise invalid(f"{document.name('sources')}: {exc}") from exc
 
 
-def _addresses(item: Fields) -> tuple[IPAddress, ...]:
+def _addresses(document: Fields) -> tuple[IPAddress, ...]:
     try:
-        return tuple(map(parse_address, item.texts("addresses")))
+        return tuple(map(parse_address, document.texts("addresses")))
     except LocalError as exc:
-        raise invalid(f"{item.name('addresses')}: {exc}") from exc
+        raise invalid(f"{document.name('addresses')}: {exc}") from exc
 
 
 def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, str]) -> dict[IPAddress, VipRequest]:
@@ -104,20 +104,20 @@ def vip_requests(services: Iterable[BalancedService], nodes: Mapping[PeerName, s
     for service in services:
         for address in service.addresses:
             by_vip[address].append(service)
-    found = {}
+    requests = {}
     for address, sharing in by_vip.items():
         names = sorted(service.name for service in sharing)
         purpose = f"service {', '.join(names[:MAX_NAMES])}{' and others' if len(names) > MAX_NAMES else ''}"
         preferred = {node for service in sharing if service.is_local for node in service.nodes}
         serving = {node for service in sharing for node in service.nodes}
         excluded = tuple(sorted({node for service in sharing for node in service.excluded}))
-        found[address] = VipRequest(
+        requests[address] = VipRequest(
             purpose,
             frozenset(peer for peer, name in nodes.items() if name in preferred),
             frozenset(peer for peer, name in nodes.items() if name in serving),
             owners=OwnerPolicy(excluded=excluded),
         )
-    return found
+    return requests
 
 
 def virtual_servers(services: Iterable[BalancedService]) -> Iterator[VirtualServer]:
@@ -144,7 +144,7 @@ def pools(service: BalancedService, node: str, reachable: Set[str]) -> dict[Fron
     Pods on nodes that the mesh cannot reach get no new connections, unless no other pod exists. The mesh detects a
     failed node much sooner than the API server does.
     """
-    found = {}
+    by_frontend = {}
     for address in service.addresses:
         allowed = (
             None
@@ -160,11 +160,11 @@ def pools(service: BalancedService, node: str, reachable: Set[str]) -> dict[Fron
             usable = [pod for pod in same_family if pod.node in reachable] or same_family
             local = [pod for pod in usable if pod.node == node] if service.is_local else []
             ready = tuple(Target(pod.address, pod.port) for pod in local or usable)
-            found[Frontend(address, protocol, number)] = Pool(
+            by_frontend[Frontend(address, protocol, number)] = Pool(
                 ready,
                 service.is_sticky,
                 frozenset(Target(pod.address, pod.port) for pod in same_family) - {*ready},
                 masqueraded=frozenset(pod.address for pod in same_family if pod.is_on_host),
                 allowed=allowed,
             )
-    return found
+    return by_frontend

@@ -105,7 +105,8 @@ class LoadBalancers:
         if message.flag("begins"):
             self._listed = set()
         changed = {
-            item.text("service"): (read_service(item), item) for item in message.objects("changed", MAX_SERVICES)
+            document.text("service"): (read_service(document), document)
+            for document in message.objects("changed", MAX_SERVICES)
         }
         self._listed |= changed.keys()
         gone = {name for name in message.texts("gone") if name in self._services}
@@ -128,7 +129,8 @@ class LoadBalancers:
 
     async def _store_changes(self, changed: Mapping[str, Fields], gone: set[str]) -> None:
         rows: list[Change] = [
-            Put(TABLE, name.encode(), json.dumps(item.values).encode()) for name, item in sorted(changed.items())
+            Put(TABLE, name.encode(), json.dumps(document.values).encode())
+            for name, document in sorted(changed.items())
         ]
         rows += [Delete(TABLE, name.encode()) for name in sorted(gone)]
         if rows:
@@ -143,7 +145,8 @@ class LoadBalancers:
         return self._reachable - self._vips.failed_peers()
 
     def _apply(self, changed: Collection[str] = ()) -> None:
-        services, nodes = [service for _, service in sorted(self._services.items())], self._nodes()
+        services = [service for _, service in sorted(self._services.items())]
+        nodes = self._nodes()
         self._applied = self._alive
         reachable = {self._node, *(name for peer, name in nodes.items() if peer in self._applied)}
         for name in {*changed, *(self._services if reachable != self._usable_nodes else ())}:

@@ -30,7 +30,7 @@ MAX_REPLIES = 1 << 14
 """The number of addresses whose last reply is remembered."""
 
 
-class Frames(Enum):
+class FrameFilter(Enum):
     """A packet socket filter: an EtherType, and a (load instruction, offset, value) tuple for each condition."""
 
     ARP_REPLIES = ETHERTYPE_ARP, ((LOAD_HALF, 20, arp_ndp.ARP_REPLY),)
@@ -40,7 +40,7 @@ class Frames(Enum):
     ADVERTISEMENTS = ETHERTYPE_IPV6, ((LOAD_BYTE, 20, ICMPV6), (LOAD_BYTE, 54, arp_ndp.ADVERTISEMENT))
 
 
-def _open(nic: Nic, frames: Frames) -> socket.socket:
+def _open(nic: Nic, frames: FrameFilter) -> socket.socket:
     ethertype, conditions = frames.value
     program: list[Instruction] = []
     for number, (load, offset, value) in enumerate(conditions):
@@ -104,7 +104,9 @@ class Prober:
 
     def _send(self, nic: Nic, frame: bytes, verb: str, address: IPAddress) -> None:
         if nic not in self._sockets:
-            self._sockets[nic] = _open(nic, Frames.ARP_REPLIES if nic.address.version == 4 else Frames.ADVERTISEMENTS)
+            self._sockets[nic] = _open(
+                nic, FrameFilter.ARP_REPLIES if nic.address.version == 4 else FrameFilter.ADVERTISEMENTS
+            )
         try:
             self._sockets[nic].send(frame)
         except OSError as exc:
@@ -123,10 +125,11 @@ class Responder:
     """Answers ARP and NDP queries on the NICs that carry a VIP."""
 
     def __init__(self, nursery: trio.Nursery, should_answer: Callable[[Nic, Packet], bool]) -> None:
-        self._nursery, self._should_answer = nursery, should_answer
-        self._listeners: dict[tuple[Nic, Frames], trio.CancelScope] = {}
+        self._nursery = nursery
+        self._should_answer = should_answer
+        self._listeners: dict[tuple[Nic, FrameFilter], trio.CancelScope] = {}
 
-    def listen(self, nics: Mapping[Nic, Frames]) -> None:
+    def listen(self, nics: Mapping[Nic, FrameFilter]) -> None:
         """Listen on each NIC in `nics` with its frame filter, and stop listening on all other NICs."""
         for key in self._listeners.keys() - nics.items():
             self._listeners.pop(key).cancel()

@@ -6,6 +6,8 @@ the reply. So a connection survives `nft flush ruleset`, and idle periods of any
 
 With ECMP, a router may send an ICMP error, such as "packet too big", to any host that advertises the VIP. That host
 copies the error to the other hosts. The copy has the bridge address as its source, so that it passes `rp_filter`.
+The host that has the connection DNATs the error, and sends it on as another copy: with br_netfilter, the kernel would
+bridge the DNATed frame, and the bridge does not forward from one remote host to another.
 
 `dup` exists only in the families `ip` and `ip6`, so these rules need tables of their own.
 """
@@ -42,32 +44,35 @@ def relay_tables(relays: Collection[Relay], ranges: Collection[IPNetwork], bridg
     tables = []
     for version, name in RELAYS.items():
         own = [relay for relay in relays if relay.frontend.address.version == version]
-        if own and (internal := address_list(ranges, version)):
-            tables.append(
-                Table(
-                    name,
-                    [],
-                    [
-                        base_chain(
-                            name,
-                            "relay",
-                            [
-                                "ct state established,related,untracked accept",
-                                *_errors(own, version, bridge),
-                                f"meta mark & {FROM_EXTERNAL} != 0 accept",
-                                f"{IP[version]} daddr {internal} accept",
-                                "tcp flags & (syn | ack) == syn accept",
-                                *_orphans(own, version, bridge),
-                            ],
-                        )
-                    ],
-                )
-            )
+        if not own or not (internal := address_list(ranges, version)):
+            continue
+        rules = [
+            "ct state established,related,untracked accept",
+            *_errors(own, version, bridge),
+            f"meta mark & {FROM_EXTERNAL} != 0 accept",
+            f"{IP[version]} daddr {internal} accept",
+            "tcp flags & (syn | ack) == syn accept",
+            *_orphans(own, version, bridge),
+        ]
+        chains = [base_chain(name, "relay", rules)]
+        if forwarding := [*_forward_errors(own, version, bridge)]:
+            chains.append(base_chain(name, "forward_errors", forwarding))
+        tables.append(Table(name, [], chains))
     return tables
 
 
+def _forward_errors(relays: Collection[Relay], version: int, bridge: str) -> Iterator[str]:
+    ip = IP[version]
+    if vips := ", ".join(map(str, sorted({relay.frontend.address for relay in relays if relay.anycast_source}))):
+        yield (
+            f'{_IS_ERROR[version]} iifname "{bridge}" ct direction original ct status dnat '
+            f"ct original {ip} daddr {{ {vips} }} dup to {ip} daddr drop"
+        )
+
+
 def _errors(relays: Collection[Relay], version: int, bridge: str) -> Iterator[str]:
-    ip, anycast = IP[version], {relay.frontend.address: relay for relay in relays if relay.anycast_source}
+    ip = IP[version]
+    anycast = {relay.frontend.address: relay for relay in relays if relay.anycast_source}
     for vip in sorted(anycast):
         copies = " ".join(f"dup to {host}" for host in sorted(anycast[vip].hosts)[:MAX_INGRESS_HOSTS])
         yield (
@@ -108,11 +113,12 @@ def find_relays(
 
     `hosts` maps each container address to its host. `gateways` maps (host, IP version) to that host's bridge address.
     """
-    found = []
+    relays = []
     for frontend, targets in members.items():
-        owner, version = owners.get(frontend.address), frontend.address.version
+        owner = owners.get(frontend.address)
+        version = frontend.address.version
         peers = {hosts.get(target.address, me) for target in targets} if owner is None else {owner}
         others = [gateways[peer, version] for peer in peers - {me} if (peer, version) in gateways]
         if others and (local := [target for target in targets if hosts.get(target.address) == me]):
-            found.append(Relay(frontend, local, others, gateways.get((me, version)) if owner is None else None))
-    return found
+            relays.append(Relay(frontend, local, others, gateways.get((me, version)) if owner is None else None))
+    return relays

@@ -9,7 +9,15 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.controllers.component import Component
-from weave.features.vip.uplinks import FIRST_TABLE, MAX_UPLINKS, Uplink, find_uplinks, is_routing_change, uplink_table
+from weave.features.vip.uplinks import (
+    FIRST_TABLE,
+    MAX_UPLINKS,
+    RULE_PRIORITY,
+    Uplink,
+    find_uplinks,
+    is_routing_change,
+    uplink_table,
+)
 from weave.net.host import inspection
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing
@@ -22,7 +30,6 @@ from weave.nft.managed import ManagedTable
 from weave.nft.table import IP, Table
 from weave.system.reconciler import Reconciler
 
-RULE_PRIORITY = 6790
 RESYNC_S = 30.0
 LEARN_INTERVAL_S = 2.0
 """How often the routers of an uplink are read while its gateway is unknown."""
@@ -36,7 +43,8 @@ class ReplyRoutes:
     """Owns the table `weave_uplinks`, and the routing rules and tables of the secondary uplinks."""
 
     def __init__(self, bridge: str, bgp_peers: Collection[IPAddress]) -> None:
-        self._bridge, self._bgp_peers = bridge, bgp_peers
+        self._bridge = bridge
+        self._bgp_peers = bgp_peers
         self._vips: frozenset[IPAddress] | None = None
         """None while the state of the previous router process must stay unchanged."""
         self._configured: Sequence[Uplink] = ()
@@ -80,23 +88,28 @@ class ReplyRoutes:
     async def _reconcile(self) -> None:
         if self._vips is None:
             return
-        now, before = trio.current_time(), self._uplinks
+        now = trio.current_time()
+        before = self._uplinks
         if self._is_stale:
-            self._is_stale, self._read_due = False, 0.0
+            self._is_stale = False
+            self._read_due = 0.0
         if is_resync := now >= self._read_due:
             vips = self._vips
             self._configured = await trio.to_thread.run_sync(self._read_uplinks, vips) if vips else ()
             self._read_due = ceil(now + RESYNC_S)
-        uplinks = [item if item.gateway else replace(item, gateway=self._learn(item)) for item in self._configured]
+        uplinks = [
+            uplink if uplink.gateway else replace(uplink, gateway=self._learn(uplink)) for uplink in self._configured
+        ]
         if is_resync or uplinks != before:
-            self._read_due, due = 0.0, self._read_due  # if this pass fails, the retry writes everything again
+            due = self._read_due
+            self._read_due = 0.0  # if this pass fails, the retry writes everything again
             had_table = before is None and self._table.kernel.table_schema(UPLINKS) is not None
             _write_routes(uplinks, _all_slots() if had_table else map(_slot, before or ()), self._bridge)
             self._uplinks = uplinks
             await self._table.apply()
             self._read_due = due
         if self._vips:
-            is_learning = any(item.gateway is None for item in uplinks)
+            is_learning = any(uplink.gateway is None for uplink in uplinks)
             self._reconciler.trigger_at(ceil(now + LEARN_INTERVAL_S) if is_learning else self._read_due)
 
     def _read_uplinks(self, vips: Collection[IPAddress]) -> list[Uplink]:
@@ -116,14 +129,14 @@ class ReplyRoutes:
         macs = [key[:6].hex(":") for key in self._table.kernel.keys(UPLINKS, uplink.routers)]
         if len(macs) > 1:
             return None
-        previous = next((item.gateway for item in self._uplinks or () if item.routers == uplink.routers), None)
+        previous = next((known.gateway for known in self._uplinks or () if known.routers == uplink.routers), None)
         with Netlink() as netlink:
             bodies = netlink.dump(messages.dump_neighbours(uplink.version), "list neighbours") if macs else []
         return next(
             (
-                item.address
-                for item in map(read_neighbour, bodies)
-                if item is not None and (item.device, item.mac) == (uplink.index, macs[0])
+                neighbour.address
+                for neighbour in map(read_neighbour, bodies)
+                if neighbour is not None and (neighbour.device, neighbour.mac) == (uplink.index, macs[0])
             ),
             previous,
         )

@@ -6,10 +6,9 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.trace import StepReport
 from weave.api.vip import ANY_OWNER, CandidateReport, OwnerPolicy, VipReport, host_reasons
-from weave.features.vip.election import BY_BGP, Claim, candidates, claimant_of, owner_of
+from weave.features.vip.election import Claim, candidates, claimant_of, owner_of
+from weave.features.vip.reasons import BY_BGP, NO_CLAIM, Reason
 from weave.names import PeerName
-
-NO_CLAIM = "the router has just started, or its version does not support VIPs"
 
 
 def vip_report(
@@ -22,28 +21,34 @@ def vip_report(
     owners: OwnerPolicy = ANY_OWNER,
 ) -> VipReport:
     """Report the owner of a VIP, and the state of every other host."""
-    owner, order = owner_of(address, claims), candidates(address, claims, reachable, preferred)
+    owner = owner_of(address, claims)
+    order = candidates(address, claims, reachable, preferred)
     standby = next((peer for peer in order if peer != owner), None)
 
-    def describe(peer: PeerName) -> CandidateReport:
-        claim, reason = claims.get(peer), ""
+    def state_of(peer: PeerName) -> tuple[str, Reason | None]:
+        claim = claims.get(peer, Claim(reason=NO_CLAIM))
         if peer not in reachable:
-            state = "unreachable"
-        elif peer == owner:
-            state = "holds"
-        elif claim is None:
-            state, reason = "cannot", NO_CLAIM
-        elif claim.problem == BY_BGP:
-            state = "by BGP"
-        elif claim.problem:
-            state, reason = "cannot", claim.problem
-        elif claim.term and peer == claimant_of(address, claims):
-            state = "takes it"
-        else:
-            state = "next" if peer == standby else "ready"
-        return {"NickName": nicknames.get(peer) or peer, "State": state, "Reason": reason}
+            return "unreachable", None
+        if peer == owner:
+            return "holds", None
+        if claim.reason == BY_BGP:
+            return "by BGP", None
+        if claim.reason is not None:
+            return "cannot", claim.reason
+        if claim.term and peer == claimant_of(address, claims):
+            return "takes it", None
+        return "next" if peer == standby else "ready", None
 
-    hosts = sorted(map(describe, reachable | ({owner} if owner else set())), key=lambda item: item["NickName"])
+    def describe(peer: PeerName) -> CandidateReport:
+        state, reason = state_of(peer)
+        return {
+            "NickName": nicknames.get(peer) or peer,
+            "State": state,
+            "Reason": "" if reason is None else reason.message,
+            "Code": "" if reason is None else reason.code.value,
+        }
+
+    hosts = sorted(map(describe, reachable | ({owner} if owner else set())), key=lambda host: host["NickName"])
     report: VipReport = {
         "Address": str(address),
         "For": sorted(set(purposes)),
@@ -51,7 +56,8 @@ def vip_report(
         "Hosts": hosts,
     }
     if owners != ANY_OWNER:
-        report["PreferredHosts"], report["ExcludedHosts"] = [*owners.preferred], [*owners.excluded]
+        report["PreferredHosts"] = [*owners.preferred]
+        report["ExcludedHosts"] = [*owners.excluded]
     return report
 
 
@@ -60,7 +66,9 @@ def ineligible_everywhere(reports: Iterable[VipReport]) -> dict[str, str]:
     return {
         report["Address"]: host_reasons(report)
         for report in reports
-        if all(host["State"] in ("cannot", "unreachable") and host["Reason"] != NO_CLAIM for host in report["Hosts"])
+        if all(
+            host["State"] in ("cannot", "unreachable") and host.get("Code") != NO_CLAIM.code for host in report["Hosts"]
+        )
     }
 
 

@@ -24,16 +24,22 @@ class UnreachableHosts:
         self._unreachable_since = {peer: start for peer, start in since.items() if now < start + RETENTION_S}
         self._reachable = frozenset(reachable)
 
-    def dead(self, owners: Collection[PeerName], superseded: Collection[PeerName], now: float) -> frozenset[PeerName]:
+    def dead(
+        self,
+        owners: Collection[PeerName],
+        superseded: Collection[PeerName],
+        now: float,
+        advertisers: Collection[PeerName] = (),
+    ) -> frozenset[PeerName]:
         """Return the former ingress hosts that are presumed dead and no longer forward traffic.
 
         `owners` are the current VIP owners, and `superseded` the hosts that still claim a VIP after its failover. Being
-        unreachable does not make an owner dead, because its kernel keeps forwarding after a router crash. If `owners`
-        is empty, BGP advertises the VIPs, and an unreachable host counts as dead after the BGP graceful restart time.
+        unreachable does not make an owner dead, because its kernel keeps forwarding after a router crash. The
+        `advertisers` of a BGP route count as dead only after the graceful restart time.
         """
-        if not owners:
-            return frozenset(
-                peer for peer, start in self._unreachable_since.items() if start + GRACEFUL_RESTART_S <= now
-            )
-        unreachable = self._unreachable_since.keys()
-        return frozenset((unreachable | {*superseded}) - {*owners} | (unreachable & {*superseded}))
+        lost = {
+            peer
+            for peer, start in self._unreachable_since.items()
+            if peer not in advertisers or start + GRACEFUL_RESTART_S <= now
+        }
+        return frozenset((lost | {*superseded}) - {*owners} | (self._unreachable_since.keys() & {*superseded}))

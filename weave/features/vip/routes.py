@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from weave.api.server.operations import ApiCall, Field, FieldShape, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldShape, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.vip import OwnerPolicy, parse_owner_policy
 from weave.features.vip.drain import HostDrain
@@ -28,6 +28,10 @@ async def _drain(drain: HostDrain, _call: ApiCall, *, is_drained: bool) -> ApiRe
     return ApiReply(value=await drain.set(is_drained=is_drained))
 
 
+async def _drain_report(drain: HostDrain, _call: ApiCall) -> ApiReply:
+    return ApiReply(value=await drain.report())
+
+
 def operations(controller: LoadBalancers, drain: HostDrain) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
@@ -42,12 +46,21 @@ def operations(controller: LoadBalancers, drain: HostDrain) -> tuple[Operation, 
             takes_raw_body=True,
         ),
         Operation(
+            "GET",
+            "/drain",
+            "Count the connections of this drained host",
+            partial(_drain_report, drain),
+            "`Drained`, and the `Connections` that still depend on this host",
+            subject="services",
+        ),
+        Operation(
             "PUT",
             "/drain",
             "Drain this host",
             partial(_drain, drain, is_drained=True),
-            "the released VIPs with their new owners, and warnings",
+            "the released VIPs with their new owners, the remaining connections, and warnings",
             subject="services",
+            deadline_s=WAIT_DEADLINE_S,
         ),
         Operation(
             "DELETE",

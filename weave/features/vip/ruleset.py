@@ -23,10 +23,15 @@ from weave.addresses import IPAddress, IPNetwork
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pools, Target
 from weave.features.balancing.ruleset import SEED
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
-from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
+from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
 from weave.nft.hooks import FROM_EXTERNAL, FROM_HOST, FROM_PROXY, INGRESS_ZONE, TUNNELS, VIP_RETURN_PATH, VIP_SNAT
 from weave.nft.table import IP, Chain, NftSet, Table, UpdateMethod, address_list, address_sets, base_chain
 
+MAX_NEXT_HOPS = 1 << 21
+"""The number of connections whose ingress host a backend's host remembers, for each IP version. This allows 11,000 new
+UDP flows per second. The kernel allocates memory only for the elements in use, about 100 bytes each."""
+OVERFLOW = "overflow"
+"""The set that has an element for a while after a connection did not fit into `MAX_NEXT_HOPS`."""
 NEXT_HOP_TIMEOUT = "1d"
 """How long the ingress host of an idle TCP connection is remembered. A later reply is an orphan."""
 LEARNED_TIMEOUT = "10s"
@@ -34,8 +39,10 @@ LEARNED_TIMEOUT = "10s"
 element, and the kernel keeps deleted elements for a second. One rewrite per packet would slow and break a transfer."""
 RECENT_TIMEOUT = "2s"
 """How long the next hop is remembered for packets without ports: later fragments, and ICMP errors."""
-_IS_MARKED, _MARK = f"meta mark & {FROM_EXTERNAL} == {FROM_EXTERNAL}", f"meta mark set meta mark | {FROM_EXTERNAL}"
-_FROM_TUNNEL, _NOT_FROM_TUNNEL = f"meta iifgroup {TUNNELS}", f"meta iifgroup != {TUNNELS}"
+_IS_MARKED = f"meta mark & {FROM_EXTERNAL} == {FROM_EXTERNAL}"
+_MARK = f"meta mark set meta mark | {FROM_EXTERNAL}"
+_FROM_TUNNEL = f"meta iifgroup {TUNNELS}"
+_NOT_FROM_TUNNEL = f"meta iifgroup != {TUNNELS}"
 _HASH_RANGE = "mod 4294967295"
 _IS_FRAGMENT = {4: "ip frag-off & 0x3fff != 0", 6: "exthdr frag exists"}
 _FRAGMENT_ID = {4: "ip id", 6: "frag id"}
@@ -87,13 +94,13 @@ def _set(name: str, kind: str, elements: Iterable[object]) -> NftSet:
 
 def _frontends_by_backend(path: ReturnPath, version: int, *, is_range: bool) -> dict[str, list[Frontend]]:
     """Return the frontends of each backend. The key is `address . protocol`, and also `. port` unless `is_range`."""
-    found: dict[str, list[Frontend]] = {}
+    frontends: dict[str, list[Frontend]] = {}
     for frontend, targets in path.members.items():
         if frontend.address.version == version and bool(frontend.last) == is_range:
             for target in targets:
                 key = f"{target.address} . {frontend.protocol}" + ("" if is_range else f" . {target.port}")
-                found.setdefault(key, []).append(frontend)
-    return found
+                frontends.setdefault(key, []).append(frontend)
+    return frontends
 
 
 def _backend_sets(path: ReturnPath) -> Iterator[NftSet]:
@@ -136,9 +143,11 @@ def _snat_table(path: ReturnPath) -> Table:
         *address_sets("masqueraded", path.masqueraded),
     ]
     backends = {target.address for targets in path.members.values() for target in targets}
-    chains, postrouting = list[Chain](), list[str]()
+    chains = list[Chain]()
+    postrouting = list[str]()
     for version, ip in IP.items():
-        kind, internal = f"ipv{version}_addr", f"@internal{version}"
+        kind = f"ipv{version}_addr"
+        internal = f"@internal{version}"
         sets += [
             *_reverse_nat_maps(path, version),
             _set(
@@ -223,13 +232,22 @@ def _reverse_nat_maps(path: ReturnPath, version: int) -> Iterator[NftSet]:
 
 
 def _redirect_table(path: ReturnPath) -> Table:
-    sets, chains = [*_backend_sets(path), _set("dead_hosts", "ether_addr", path.dead_macs)], list[Chain]()
+    sets = [*_backend_sets(path), _set("dead_hosts", "ether_addr", path.dead_macs)]
+    chains = list[Chain]()
     sets += address_sets("backend_ips", (target.address for targets in path.members.values() for target in targets))
+    sets.append(
+        NftSet(
+            OVERFLOW,
+            f"type inet_proto; flags dynamic,timeout; timeout {SHORT_TIMEOUT}; gc-interval 1m;",
+            update_method=UpdateMethod.DYNAMIC,
+        )
+    )
     is_proxied = FROM_HOST | FROM_PROXY
     redirect = [f'meta mark & {is_proxied} == {is_proxied} accept comment "between the HTTP proxy and a server"']
     clear = list[str]()
     for version, ip in IP.items():
-        key, dynamic = f"typeof numgen inc {_HASH_RANGE}", f"flags dynamic,timeout; size {MAX_CONNECTIONS}; timeout"
+        key = f"typeof numgen inc {_HASH_RANGE}"
+        dynamic = f"flags dynamic,timeout; size {MAX_NEXT_HOPS}; timeout"
         sets += [
             NftSet(
                 f"next_hops{version}",
@@ -288,18 +306,30 @@ def _connection_chains(version: int) -> list[Chain]:
     The next hop of a UDP flow or a closed TCP connection gets a short timeout. The set `learned` keeps the final ACK of
     a connection from restoring the long timeout. A SYN does restore it, because a new connection is reusing the port.
     """
-    ip, hops, recent, learned = IP[version], f"@next_hops{version}", f"@recent_hops{version}", f"@learned{version}"
-    request, reply = _flow_hash(ip, "s", "d"), _flow_hash(ip, "d", "s")
-    ingress, next_hop = _flow_hash(ip, "s", "d", "ether saddr . "), f"{hops} {{ {request} : ether saddr }}"
+    ip = IP[version]
+    hops = f"@next_hops{version}"
+    recent = f"@recent_hops{version}"
+    learned = f"@learned{version}"
+    request = _flow_hash(ip, "s", "d")
+    reply = _flow_hash(ip, "d", "s")
+    ingress = _flow_hash(ip, "s", "d", "ether saddr . ")
+    next_hop = f"{hops} {{ {request} : ether saddr }}"
     shorten = f"update {hops} {{ {request} timeout {SHORT_TIMEOUT} : ether saddr }}"
     shorten_reply = f"update {hops} {{ {reply} timeout {SHORT_TIMEOUT} : ether daddr }}"
     datagram = _hash(f"{ip} saddr . {ip} daddr . meta priority")  # nft cannot concatenate the fragment id itself
     return [
         Chain(
-            f"request{version}",
+            f"learn{version}",
             [
                 # an update alone keeps the old MAC
-                f"{_MARK} {ingress} != {learned} delete {next_hop} update {next_hop} add {learned} {{ {ingress} }}",
+                f"delete {next_hop} update {next_hop} add {learned} {{ {ingress} }} return",
+                f"update @{OVERFLOW} {{ meta l4proto }}",
+            ],
+        ),
+        Chain(
+            f"request{version}",
+            [
+                f"{_MARK} {ingress} != {learned} jump learn{version}",
                 f"meta l4proto udp {shorten} add {recent} {{ {_hash(f'{ip} saddr . {ip} daddr')} : ether saddr }}",
                 f"{IS_CLOSING} {shorten} update {learned} {{ {ingress} }} accept",
                 f"tcp flags & syn != 0 update {next_hop}",

@@ -25,9 +25,10 @@ MAX_UPLINKS = 15
 """The number of nonzero values of `UPLINK_MASK`."""
 FIRST_TABLE = 6790
 """The routing table of an uplink is this number plus the uplink's number."""
+RULE_PRIORITY = 6790
 ROUTER_TIMEOUT = "10m"
 MAX_ROUTERS = 16
-_CONFIGURED = frozenset({nl.RTPROT_KERNEL, nl.RTPROT_BOOT, nl.RTPROT_STATIC, nl.RTPROT_RA, nl.RTPROT_DHCP})
+CONFIGURED_PROTOCOLS = frozenset({nl.RTPROT_KERNEL, nl.RTPROT_BOOT, nl.RTPROT_STATIC, nl.RTPROT_RA, nl.RTPROT_DHCP})
 """The protocols of routes that come from a NIC's configuration, and not from a routing daemon."""
 
 
@@ -71,11 +72,12 @@ def find_uplinks(
         if route.table == main_table and not route.destination.prefixlen
     }
     defaults = [version for _, version in primary]
-    found: dict[tuple[int, int], IPAddress | None] = {}
-    for item in addresses:
-        key, network = (item.index, item.interface.version), item.interface.network
+    gateways: dict[tuple[int, int], IPAddress | None] = {}
+    for address in addresses:
+        key = (address.index, address.interface.version)
+        network = address.interface.network
         is_only_default = key in primary and defaults.count(key[1]) == 1
-        if is_only_default or not is_quotable(devices.get(item.index, "*")) or network.num_addresses == 1:
+        if is_only_default or not is_quotable(devices.get(address.index, "*")) or network.num_addresses == 1:
             continue
         peers = [peer for peer in bgp_peers if peer in network]
         if key[1] in defaults and (peers or any(vip in network for vip in vips)):
@@ -89,11 +91,11 @@ def find_uplinks(
                 ),
                 key=lambda route: route.destination.prefixlen,
             )
-            found[key] = peers[0] if peers else next_hops[0].gateway if next_hops else None
-    indexes = sorted({index for index, _ in found})[:MAX_UPLINKS]
+            gateways[key] = next(iter([*peers, *(route.gateway for route in next_hops)]), None)
+    indexes = sorted({index for index, _ in gateways})[:MAX_UPLINKS]
     return [
-        Uplink(indexes.index(index) + 1, devices[index], index, version, found[index, version])
-        for index, version in sorted(found)
+        Uplink(indexes.index(index) + 1, devices[index], index, version, gateways[index, version])
+        for index, version in sorted(gateways)
         if index in indexes
     ]
 
@@ -108,15 +110,20 @@ def is_routing_change(notification: KernelReply) -> bool:
         return notification.kind == nl.RTM_DELRULE
     table, protocol = read_header(ROUTE, notification.body)[4:6]
     is_deletion = notification.kind == nl.RTM_DELROUTE
-    return protocol in _CONFIGURED and (table == nl.RT_TABLE_MAIN or (table == nl.RT_TABLE_COMPAT and is_deletion))
+    return protocol in CONFIGURED_PROTOCOLS and (
+        table == nl.RT_TABLE_MAIN or (table == nl.RT_TABLE_COMPAT and is_deletion)
+    )
 
 
 def uplink_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
     """Return the nftables table that sets an fwmark on requests that arrive on these uplinks, and on their replies."""
     others = ~UPLINK_MASK & 0xFFFFFFFF
-    sets, requests, replies = address_sets("vips", vips), list[str](), list[str]()
+    sets = address_sets("vips", vips)
+    requests = list[str]()
+    replies = list[str]()
     for uplink in uplinks:
-        ip, set_mark = IP[uplink.version], f"meta mark set meta mark & {others:#x} | {uplink.mark:#x}"
+        ip = IP[uplink.version]
+        set_mark = f"meta mark set meta mark & {others:#x} | {uplink.mark:#x}"
         sets.append(
             NftSet(
                 uplink.routers,
@@ -125,7 +132,8 @@ def uplink_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
             )
         )
         is_routed = (
-            f"iifname {quote_interface(uplink.device)} {ip} daddr @vips{uplink.version} fib saddr . iif oif missing"
+            f"iifname {quote_interface(uplink.device)} ct direction original "
+            f"ct original {ip} daddr @vips{uplink.version} fib saddr . iif oif missing"
         )
         requests += [
             f"{is_routed} {set_mark} ct mark set ct mark & {others:#x} | {uplink.mark:#x}",

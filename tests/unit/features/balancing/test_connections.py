@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from weave.addresses import IPAddress, parse_address
-from weave.features.balancing.connections import BackendTracker, Destinations, untranslated_test
+from weave.features.balancing.connections import BackendTracker, PoolSnapshot, untranslated_test
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, PoolRegistry, Target
 from weave.netlink.conntrack import NatEntry
 
@@ -14,7 +14,7 @@ TCP, UDP = Frontend(SHOP, "tcp", 80), Frontend(SHOP, "udp", 80)
 POOL = Pool(
     (Target(READY, 8080),), standby=frozenset({Target(STANDBY, 8080)}), draining=frozenset({Target(DRAINING, 8080)})
 )
-NOW = Destinations({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
+NOW = PoolSnapshot({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
 
 
 def connection(protocol: str, server: IPAddress, *, has_seen_reply: bool = True) -> NatEntry:
@@ -60,7 +60,7 @@ def test_connections_that_other_programs_translate_are_ignored() -> None:
 
 def test_flows_to_a_port_range_move_only_with_their_backend() -> None:
     ports = Frontend(SHOP, "udp", 50, 9000)
-    now = Destinations({ports: Pool((Target(READY, 50),))}, [ports], ())
+    now = PoolSnapshot({ports: Pool((Target(READY, 50),))}, [ports], ())
     assert [now.must_move(connection("udp", server)) for server in (READY, REMOVED)] == [False, True]
 
 

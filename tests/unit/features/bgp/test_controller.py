@@ -15,7 +15,7 @@ from tests.unit.component_warnings import warning_texts
 from weave.addresses import IPAddress
 from weave.config.bgp import ConfiguredRouter
 from weave.errors import EnvironmentFailure
-from weave.features.bgp.anycast import ADVERTISED, Anycast
+from weave.features.bgp.anycast import ADVERTISED, Anycast, Exchange
 from weave.features.bgp.connection import connect
 from weave.features.bgp.controller import (
     DRAINED,
@@ -29,8 +29,8 @@ from weave.features.bgp.controller import (
 from weave.features.bgp.messages import (
     HEADER_BYTES,
     MARKER,
-    Kind,
     MessageReader,
+    MessageType,
     Open,
     encode_message,
     encode_open,
@@ -42,8 +42,8 @@ from weave.mesh.service import MeshService
 from weave.names import PeerName
 
 LOCALHOST = ip_address("127.0.0.1")
-HELLO = encode_open(Open(64512, 30, IPv4Address("192.0.2.9"))) + encode_message(Kind.KEEPALIVE)
-OVERSIZED = MARKER + (5000).to_bytes(2) + bytes([Kind.UPDATE])
+HELLO = encode_open(Open(64512, 30, IPv4Address("192.0.2.9"))) + encode_message(MessageType.KEEPALIVE)
+OVERSIZED = MARKER + (5000).to_bytes(2) + bytes([MessageType.UPDATE])
 ROUTES = HostRoutes(frozenset([ip_network("10.32.0.0/13")]), ("10.32.0.9 (shop) is not announced",))
 ME, REACHABLE, UNREACHABLE = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 MESH = cast(
@@ -52,11 +52,16 @@ MESH = cast(
 Neighbour = Callable[[trio.SocketStream], Awaitable[None]]
 
 
+async def no_exchange(*_args: object, is_first: bool) -> None:
+    """Stand in for the handover of conntrack entries."""
+
+
 async def start(
     nursery: trio.Nursery,
     neighbour: Neighbour,
     routes: Callable[[], HostRoutes | None] = lambda: ROUTES,
     addresses: Mapping[IPAddress, str] | None = None,
+    exchange: Exchange = no_exchange,
 ) -> BgpSpeaker:
     """Start a speaker, and a neighbour that runs `neighbour` for each connection."""
     [listener] = await trio.open_tcp_listeners(0, host=str(LOCALHOST))
@@ -68,7 +73,7 @@ async def start(
         host_addresses=lambda: addresses or {LOCALHOST: "lo"},
         rng=Random(1),
         ready=trio.lowlevel.checkpoint,
-        anycast=Anycast(MESH, ME),
+        anycast=Anycast(MESH, ME, exchange),
     )
     await nursery.start(trio.serve_listeners, neighbour, [listener])
     await nursery.start(speaker.run)
@@ -110,7 +115,7 @@ async def test_the_report_lists_advertised_and_omitted_routes(nursery: trio.Nurs
 async def test_a_protocol_violation_is_answered_with_a_notification(
     sent: bytes, notification: bytes, words: str, nursery: trio.Nursery, mock_clock: MockClock
 ) -> None:
-    received: list[tuple[Kind, bytes]] = []
+    received: list[tuple[MessageType, bytes]] = []
 
     async def neighbour(stream: trio.SocketStream) -> None:
         await stream.send_all(sent)
@@ -121,9 +126,9 @@ async def test_a_protocol_violation_is_answered_with_a_notification(
     speaker = await start(nursery, neighbour)
     await until(speaker, "failed")
     assert words in speaker.reports()[0]["Info"]
-    while Kind.NOTIFICATION not in dict(received):
+    while MessageType.NOTIFICATION not in dict(received):
         await trio.lowlevel.checkpoint()
-    assert dict(received)[Kind.NOTIFICATION] == notification
+    assert dict(received)[MessageType.NOTIFICATION] == notification
 
 
 async def test_only_a_session_that_is_down_for_long_causes_a_warning(
@@ -207,6 +212,40 @@ async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_t
     assert speaker.component.leave is not None
     await speaker.component.leave()
     assert speaker.reports()[0]["Routes"] == ["10.32.0.0/13", f"{stale}/32", f"{own}/32"]
+
+
+async def sharing(nursery: trio.Nursery, exchange: Exchange = no_exchange) -> BgpSpeaker:
+    """Start a speaker that advertises one VIP, which another host advertises too."""
+    vip = ip_address("203.0.113.1")
+    speaker = await start(nursery, accept, lambda: host_routes([], [], [vip]), exchange=exchange)
+    await until(speaker, "established")
+    speaker.component.channels[ADVERTISED.channel]([ChannelChange(REACHABLE, vip.packed, ADVERTISED.encode(True))])
+    return speaker
+
+
+async def test_a_restart_withdraws_nothing(nursery: trio.Nursery) -> None:
+    speaker = await sharing(nursery)
+    speaker.keep_at_shutdown()
+    await speaker.component.leave()
+    assert speaker.reports()[0]["Routes"] == ["203.0.113.1/32"]
+
+
+async def test_connections_are_handed_over_before_and_after_a_withdrawal(
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
+    rounds = []
+
+    async def exchange(_vips: object, senders: object, receivers: object, *, is_first: bool) -> None:
+        rounds.append((is_first, senders, receivers, speaker.reports()[0]["Routes"]))
+
+    speaker = await sharing(nursery, exchange)
+    mock_clock.rate = 100.0
+    speaker.drain(True)
+    await speaker.update_routes()
+    assert rounds == [
+        (True, {ME, REACHABLE}, {REACHABLE}, ["203.0.113.1/32"]),
+        (False, {ME, REACHABLE}, {REACHABLE}, []),
+    ]
 
 
 async def test_the_route_to_a_draining_backend_stays_until_another_host_advertises_it(

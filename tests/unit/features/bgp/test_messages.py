@@ -10,8 +10,8 @@ from weave.features.bgp.messages import (
     MARKER,
     MAX_BYTES,
     BgpError,
-    Kind,
     MessageReader,
+    MessageType,
     Open,
     Path,
     decode_open,
@@ -136,7 +136,7 @@ def test_many_routes_fill_messages_of_legal_length() -> None:
 
 
 def test_messages_are_reassembled_from_arbitrary_chunks() -> None:
-    stream = encode_open(ME) + encode_message(Kind.KEEPALIVE) * 3
+    stream = encode_open(ME) + encode_message(MessageType.KEEPALIVE) * 3
     rng = Random(5)
     for _ in range(50):
         reader, at, kinds = MessageReader(), 0, []
@@ -144,7 +144,7 @@ def test_messages_are_reassembled_from_arbitrary_chunks() -> None:
             size = rng.randint(1, 40)
             kinds += [kind for kind, _ in reader.feed(stream[at : at + size])]
             at += size
-        assert kinds == [Kind.OPEN, *[Kind.KEEPALIVE] * 3]
+        assert kinds == [MessageType.OPEN, *[MessageType.KEEPALIVE] * 3]
 
 
 @pytest.mark.parametrize(

@@ -6,40 +6,40 @@ import pytest
 
 from weave.errors import RemoteError
 from weave.features.bgp.messages import (
-    Kind,
     MessageReader,
+    MessageType,
     Open,
     encode_end_of_rib,
     encode_message,
     encode_notification,
     encode_open,
 )
-from weave.features.bgp.session import HOLD_S, OPEN_TIMEOUT_S, Session, Speaker, State
+from weave.features.bgp.session import HOLD_S, OPEN_TIMEOUT_S, Session, SessionConfig, SessionState
 
-LOCAL = Speaker(64513, 64512, IPv4Address("192.0.2.1"), {4: ip_address("192.0.2.1")})
+LOCAL = SessionConfig(64513, 64512, IPv4Address("192.0.2.1"), {4: ip_address("192.0.2.1")})
 ROUTER = Open(64512, HOLD_S, IPv4Address("192.0.2.9"), frozenset({4, 6}), can_refresh=True, restart_s=240)
 NETWORK = ip_network("10.32.0.0/13")
-KEEPALIVE = encode_message(Kind.KEEPALIVE)
+KEEPALIVE = encode_message(MessageType.KEEPALIVE)
 
 
-def sent(session: Session) -> list[tuple[Kind, bytes]]:
+def sent(session: Session) -> list[tuple[MessageType, bytes]]:
     return list(MessageReader().feed(session.drain()))
 
 
-def established(speaker: Speaker = LOCAL, router: Open = ROUTER) -> Session:
+def established(speaker: SessionConfig = LOCAL, router: Open = ROUTER) -> Session:
     session = Session(speaker, [NETWORK], 0.0, is_restarting=True)
-    assert [kind for kind, _ in sent(session)] == [Kind.OPEN]
+    assert [kind for kind, _ in sent(session)] == [MessageType.OPEN]
     session.receive(encode_open(router), 1.0)
     assert session.drain() == KEEPALIVE
     session.receive(KEEPALIVE, 1.0)
-    assert session.state is State.ESTABLISHED
+    assert session.state is SessionState.ESTABLISHED
     return session
 
 
 def test_a_new_session_sends_all_routes_and_then_end_of_rib() -> None:
     session = established()
     (kind, body), (_, end) = sent(session)
-    assert (kind, body[-3:]) == (Kind.UPDATE, b"\x0d\x0a\x20")
+    assert (kind, body[-3:]) == (MessageType.UPDATE, b"\x0d\x0a\x20")
     assert end == bytes(4)
     assert session.announced == {NETWORK}
 
@@ -58,12 +58,12 @@ def test_only_changes_are_sent_later() -> None:
 def test_route_refresh_resends_all_routes() -> None:
     session = established()
     first = session.drain()
-    session.receive(encode_message(Kind.ROUTE_REFRESH, bytes.fromhex("00010001")), 2.0)
+    session.receive(encode_message(MessageType.ROUTE_REFRESH, bytes.fromhex("00010001")), 2.0)
     assert first == session.drain() + encode_end_of_rib(4)
 
 
 def test_a_family_without_next_hop_or_negotiation_is_not_advertised() -> None:
-    both = Speaker(64513, 64512, LOCAL.router_id, {4: ip_address("192.0.2.1"), 6: ip_address("fd00::1")})
+    both = SessionConfig(64513, 64512, LOCAL.router_id, {4: ip_address("192.0.2.1"), 6: ip_address("fd00::1")})
     assert established(both).families == {4, 6}
     assert established(both, Open(64512, HOLD_S, ROUTER.router_id)).families == {4}
     assert established().families == {4}
@@ -79,7 +79,7 @@ def test_keepalives_are_sent_and_expected() -> None:
     session.drain()
     with pytest.raises(RemoteError, match="has sent nothing for 30 s"):
         session.step(20.0 + HOLD_S)
-    assert sent(session) == [(Kind.NOTIFICATION, b"\4\0")]
+    assert sent(session) == [(MessageType.NOTIFICATION, b"\4\0")]
 
 
 def test_hold_time_zero_disables_keepalives() -> None:
@@ -107,7 +107,7 @@ def test_an_incompatible_open_is_refused(router: Open, words: str) -> None:
     session.drain()
     with pytest.raises(RemoteError, match=words):
         session.receive(encode_open(router), 1.0)
-    assert [kind for kind, _ in sent(session)] == [Kind.NOTIFICATION]
+    assert [kind for kind, _ in sent(session)] == [MessageType.NOTIFICATION]
 
 
 def test_close_by_the_router_reports_the_reason() -> None:
@@ -121,13 +121,13 @@ def test_an_unexpected_message_ends_the_session() -> None:
     session.drain()
     with pytest.raises(RemoteError, match="KEEPALIVE"):
         session.receive(KEEPALIVE, 1.0)
-    assert sent(session) == [(Kind.NOTIFICATION, b"\5\0")]
+    assert sent(session) == [(MessageType.NOTIFICATION, b"\5\0")]
 
 
 def test_full_table_of_the_router_is_ignored() -> None:
     session = established()
     session.drain()
-    update = encode_message(Kind.UPDATE, bytes(4000))
+    update = encode_message(MessageType.UPDATE, bytes(4000))
     for _ in range(1000):
         session.receive(update, 2.0)
     assert session.drain() == b""

@@ -47,12 +47,18 @@ def test_elements_give_each_client_its_gateway_and_egress_ip() -> None:
         ("10.32.0.6", "192.168.1.1", "203.0.113.1", False),
         ("10.32.0.6", "192.168.1.60", "203.0.113.1", True),  # no longer selected
         ("10.32.0.6", "192.168.1.61", "203.0.113.1", True),  # the rule is removed
+        ("10.32.0.7", "192.168.1.60", "203.0.113.1", False),  # its host has not reported yet
     ],
 )
 def test_a_flow_with_another_source_than_its_egress_ip_is_stale(
     client: str, source: str, server: str, is_stale: bool
 ) -> None:
-    test = stale_test(STATE, frozenset({ip_address("192.168.1.61")}), frozenset({ip_address("192.168.1.50")}))
+    test = stale_test(
+        STATE,
+        frozenset({ip_address("192.168.1.61")}),
+        frozenset({ip_address("192.168.1.50")}),
+        frozenset({CLIENT, CLIENT + 1}),
+    )
     remote = ip_address(server)
     entry = NatEntry(17, ip_address(client), 1, remote, 2, remote, 2, ip_address(source), 1, has_seen_reply=True)
     assert test(entry) is is_stale

@@ -10,7 +10,7 @@ from weave.api.egress import LABEL, EgressRule, egress_rule
 from weave.api.vip import OwnerPolicy
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.lww import LwwMap, Versioned
-from weave.features.egress.controller import EGRESS_IDENT
+from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import decode_rule, encode_rule
 from weave.features.egress.report import duplicate_selectors, egress_reports
 from weave.features.egress.state import clients, internal_networks, vip_requests
@@ -93,7 +93,7 @@ def test_a_host_is_no_container() -> None:
 
 
 def test_the_egress_mac_is_not_listed_as_a_container() -> None:
-    gateway = Endpoint("02:00:00:00:00:02", (), EGRESS_IDENT, "", H2)
+    gateway = Endpoint("02:00:00:00:00:02", (), EGRESS_CONTAINER, "", H2)
     rows = EndpointRows(H1).rows([], [gateway, container("c1", "10.32.0.5/12")], {})
     assert [row["ContainerID"] for row in rows] == ["c1"]
 

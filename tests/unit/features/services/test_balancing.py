@@ -5,8 +5,8 @@ import pytest
 from weave.addresses import IPAddress, parse_address, parse_interface, parse_network
 from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
 from weave.features.balancing.pools import Frontend, Pool, Target
-from weave.features.services.balancing import Hosts, candidates, client_pools, external_pools, internal_pools
-from weave.features.services.gossip import Backend, Service, State
+from weave.features.services.balancing import UsableHosts, candidates, client_pools, external_pools, internal_pools
+from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, Health
 from weave.names import PeerName
 
@@ -15,11 +15,11 @@ WEB1, SICK, WEB2, NEW = (parse_address(f"10.32.0.{number}") for number in range(
 ELSEWHERE, EXTERNAL_IP = parse_address("10.33.0.1"), parse_address("192.0.2.50")
 V4, V6, SECOND = map(parse_network, ("10.32.0.0/24", "fd00::/64", "10.33.0.0/24"))
 BACKENDS = {
-    H1: (Backend(WEB1, State.UP), Backend(SICK, State.DOWN)),
-    H2: (Backend(WEB2, State.UP),),
-    H3: (Backend(NEW, State.STARTING), Backend(ELSEWHERE, State.UP)),
+    H1: (Backend(WEB1, BackendState.UP), Backend(SICK, BackendState.DOWN)),
+    H2: (Backend(WEB2, BackendState.UP),),
+    H3: (Backend(NEW, BackendState.STARTING), Backend(ELSEWHERE, BackendState.UP)),
 }
-ALL = Hosts(H1, frozenset({H1, H2, H3}))
+ALL = UsableHosts(H1, frozenset({H1, H2, H3}))
 SHOP = Service(
     ServiceSpec(
         "shop", (ServicePort(80, 8080, "tcp"), ServicePort(500, 500, "udp", count=100)), "web", HealthCheck("tcp", 8080)
@@ -43,7 +43,7 @@ SHOP = Service(
 def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
     me: PeerName, reachable: set[PeerName], recent: set[PeerName], prefer_local: bool, expected: list[IPAddress]
 ) -> None:
-    hosts = Hosts(me, frozenset(reachable), frozenset(recent))
+    hosts = UsableHosts(me, frozenset(reachable), frozenset(recent))
     assert candidates(BACKENDS, V4, hosts, prefer_local=prefer_local) == expected
     assert candidates(BACKENDS, V6, hosts, prefer_local=prefer_local) == []
 
@@ -65,7 +65,7 @@ def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_tho
     assert found[ports].backends == (Target(ELSEWHERE, 500),)
 
 
-def states(*failures: str) -> list[State]:
+def states(*failures: str) -> list[BackendState]:
     health, seen = Health(due=0), []
     for failure in failures:
         health.record(failure, health.due)
@@ -75,14 +75,14 @@ def states(*failures: str) -> list[State]:
 
 def test_a_backend_is_up_after_one_success_and_down_after_two_failures() -> None:
     assert states("refused", "", "refused", "", "refused", "refused", "", "") == [
-        State.STARTING,
-        State.UP,
-        State.UP,
-        State.UP,
-        State.UP,
-        State.DOWN,
-        State.DOWN,
-        State.UP,
+        BackendState.STARTING,
+        BackendState.UP,
+        BackendState.UP,
+        BackendState.UP,
+        BackendState.UP,
+        BackendState.DOWN,
+        BackendState.DOWN,
+        BackendState.UP,
     ]
 
 
@@ -94,7 +94,7 @@ def test_a_result_that_differs_is_checked_again_soon() -> None:
     assert health.due == 12 + RECHECK_S
     assert not health.reason, "it is still up"
     health.record("refused", 12.5)
-    assert (health.state, health.reason) == (State.DOWN, "refused")
+    assert (health.state, health.reason) == (BackendState.DOWN, "refused")
 
 
 def test_a_backend_that_never_starts_is_checked_ever_more_rarely() -> None:

@@ -13,8 +13,8 @@ from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2,
 from weave.features.services.drains import find_container
 from weave.features.services.gossip import (
     Backend,
+    BackendState,
     Service,
-    State,
     decode_backends,
     decode_definition,
     encode_backends,
@@ -48,7 +48,7 @@ def test_older_routers_read_a_fallback_of_a_definition(label: str, ports: list[s
 
 
 def test_older_routers_read_a_draining_backend_as_down() -> None:
-    backend = Backend(parse_address("10.32.0.2"), State.DRAINING)
+    backend = Backend(parse_address("10.32.0.2"), BackendState.DRAINING)
     assert expect_map(unpack(encode_backends([backend])), "backends")["b"] == [[backend.address.packed, 2, "draining"]]
     assert decode_backends(encode_backends([backend])) == (backend,)
 

@@ -11,7 +11,7 @@ from weave.addresses import parse_address, parse_interface
 from weave.api.control import ContainerAttachment
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.features.services import local_backends
-from weave.features.services.gossip import Service, State
+from weave.features.services.gossip import BackendState, Service
 from weave.features.vip.container_route import routes_through_weave
 from weave.system.resources import OutOfResources
 
@@ -39,7 +39,7 @@ async def test_a_backend_stays_up_while_its_health_check_cannot_run(
         for _ in range(5):
             await trio.sleep_until(backends.next_check)
             await backends.check(None, lambda: None)
-    assert [backend.state for backend in backends.take_changes(lambda *_: False)["shop"]] == [State.UP]
+    assert [backend.state for backend in backends.take_changes(lambda *_: False)["shop"]] == [BackendState.UP]
     assert caplog.messages == ["health check postponed"]
 
 

@@ -9,8 +9,8 @@ from weave.api.services import HealthCheck, ServicePort, ServiceSpec, parse_labe
 from weave.controllers.lww import Versioned
 from weave.features.services.gossip import (
     Backend,
+    BackendState,
     Service,
-    State,
     decode_backends,
     decode_definition,
     encode_backends,
@@ -85,7 +85,7 @@ def test_a_withdrawal_concerns_its_owner_alone() -> None:
 
 
 def test_backends_are_listed_by_host() -> None:
-    state, up = ServiceState(), (Backend(parse_address("10.32.0.2"), State.UP),)
+    state, up = ServiceState(), (Backend(parse_address("10.32.0.2"), BackendState.UP),)
     state.backend_table.set(H2, "shop", up)
     state.backend_table.set(H1, "shop", up)
     state.backend_table.set(H1, "shop", None)
@@ -105,10 +105,16 @@ def test_only_the_winner_resolves_a_conflict_between_identical_labels() -> None:
 def test_other_routers_read_what_this_one_writes() -> None:
     for definition in (Versioned(7, FIRST), Versioned(8, None)):
         assert decode_definition("shop", encode_definition(definition)) == definition
-    backends = [Backend(parse_address("10.32.0.2"), State.UP), Backend(parse_address("fd00::2"), State.DOWN, "refused")]
+    backends = [
+        Backend(parse_address("10.32.0.2"), BackendState.UP),
+        Backend(parse_address("fd00::2"), BackendState.DOWN, "refused"),
+    ]
     assert decode_backends(encode_backends(backends)) == tuple(backends)
-    down = Backend(parse_address("10.32.0.1"), State.DOWN)
-    many = [down, *(Backend(parse_address(f"10.33.{number // 250}.{number % 250}"), State.UP) for number in range(400))]
+    down = Backend(parse_address("10.32.0.1"), BackendState.DOWN)
+    many = [
+        down,
+        *(Backend(parse_address(f"10.33.{number // 250}.{number % 250}"), BackendState.UP) for number in range(400)),
+    ]
     assert down not in decode_backends(encode_backends(many)), "those that are up come first"
 
 

@@ -11,7 +11,7 @@ from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
 from weave.controllers.synced import Synced
 from weave.features.balancing.pools import Frontend, Pool, Target
-from weave.features.vip import conntrack, dnat
+from weave.features.vip import dnat
 from weave.features.vip.controller import VipController
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import Claim
@@ -32,12 +32,11 @@ class Host:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.kernel, mesh = FakeKernel(), make_service("me")
         monkeypatch.setattr(managed, "host_nftables", lambda: self.kernel)
-        monkeypatch.setattr(conntrack, "_connections_to", lambda _vips: {})
         monkeypatch.setattr(dnat, "_end_stale_connections", lambda _destinations: None)
         monkeypatch.setattr(nft_conntrack, "delete_stale_on_host", lambda _is_stale: None)
         (self.me,) = mesh.core.reachable()
         self.vips = VipController(
-            SimpleNamespace(bridge="weave"),
+            SimpleNamespace(bridge="weave", container_ranges=()),
             mesh,
             self.me,
             SimpleNamespace(on_addresses=Hook()),

@@ -1,6 +1,5 @@
 """The election of the owner of a VIP."""
 
-from dataclasses import replace
 from ipaddress import ip_address
 from random import Random
 
@@ -8,7 +7,6 @@ import pytest
 
 from weave.api.vip import OwnerPolicy
 from weave.features.vip.election import (
-    BY_BGP,
     Action,
     Claim,
     VipRequest,
@@ -28,13 +26,15 @@ from weave.features.vip.gossip import (
     encode_claim,
     encode_host,
 )
+from weave.features.vip.reasons import BY_BGP, DRAINED, NO_INTERFACE, PARTITIONED, TEMPLATES, Code, Reason
 from weave.features.vip.report import vip_report
 from weave.names import PeerName
-from weave.wire import WireError, pack
+from weave.wire import WireError, pack, unpack
 
 ADDRESS = ip_address("192.168.1.50")
 HOSTS = frozenset(PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 6))
 READY = Claim()
+CONFLICT = Reason(Code.ADDRESS_CONFLICT, ("02:00:00:00:00:09",))
 
 
 def ready():
@@ -61,9 +61,9 @@ def test_an_owner_is_not_preempted():
 
 def test_an_ineligible_owner_releases_the_vip_to_the_standby():
     owner = candidates(ADDRESS, ready(), HOSTS)[0]
-    claims = ready() | {owner: Claim(1, is_owner=True, problem="no carrier")}
+    claims = ready() | {owner: Claim(1, is_owner=True, reason=DRAINED)}
     assert decide(ADDRESS, owner, claims, HOSTS) is Action.RELEASE
-    claims[owner] = Claim(problem="no carrier")
+    claims[owner] = Claim(reason=DRAINED)
     assert [decide(ADDRESS, peer, claims, HOSTS) for peer in HOSTS].count(Action.ACQUIRE) == 1
 
 
@@ -81,7 +81,7 @@ def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
     claims = ready() | {owner: Claim(1, is_owner=True)}
     assert decide(ADDRESS, owner, claims, HOSTS, frozenset({other})) is Action.RELEASE
     assert decide(ADDRESS, other, claims, HOSTS, frozenset({other})) is Action.MONITOR
-    claims[other] = Claim(problem="no interface")
+    claims[other] = Claim(reason=NO_INTERFACE)
     assert decide(ADDRESS, owner, claims, HOSTS, frozenset({other})) is Action.KEEP
 
 
@@ -89,7 +89,7 @@ def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
 def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
     rng = Random(seed)
     claims = {
-        peer: Claim(term := rng.randrange(4), bool(term) and rng.random() < 0.8, rng.choice(["", "", "lame"]))
+        peer: Claim(term := rng.randrange(4), bool(term) and rng.random() < 0.8, rng.choice([None, None, DRAINED]))
         for peer in HOSTS
     }
     preferred = frozenset(rng.sample(sorted(HOSTS), rng.randrange(3)))
@@ -102,7 +102,7 @@ def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
     )
 
 
-@pytest.mark.parametrize("claim", [READY, Claim(7, is_owner=True), Claim(problem="it is used by 02:00:00:00:00:09")])
+@pytest.mark.parametrize("claim", [READY, Claim(7, is_owner=True, has_default_route=True), Claim(reason=CONFLICT)])
 @pytest.mark.parametrize("address", [ADDRESS, ip_address("fd00::50")])
 def test_claims_are_read_as_they_were_written(address, claim):
     assert (decode_vip(address.packed), decode_claim(encode_claim(claim))) == (address, claim)
@@ -114,12 +114,36 @@ def test_claims_are_read_as_they_were_written(address, claim):
         (b"abc", encode_claim(READY)),
         (ADDRESS.packed, b"\xc1"),
         (ADDRESS.packed, b""),
-        (ADDRESS.packed, encode_claim(replace(READY, problem="two\nlines"))),
+        (ADDRESS.packed, pack({"t": 0, "h": False, "p": "two\nlines"})),
     ],
 )
 def test_malformed_claims_are_refused(key, value):
     with pytest.raises(WireError):
         CLAIMS.decode(CLAIMS.decode_key(key), value)
+
+
+@pytest.mark.parametrize(
+    ("reason", "text"),
+    [
+        (BY_BGP, "it has no interface in the subnet, and announces the address by BGP"),
+        (PARTITIONED, "the host is partitioned from all hosts with a backend; run `weave check`"),
+        (CONFLICT, "the address is used by 02:00:00:00:00:09"),
+    ],
+)
+def test_older_routers_get_and_send_the_texts_that_they_compare_whatever_the_messages_say(reason, text, monkeypatch):
+    monkeypatch.setitem(TEMPLATES, reason.code, "nonsense")
+    assert unpack(encode_claim(Claim(reason=reason)))["p"] == text
+    assert decode_claim(pack({"t": 0, "h": False, "p": text})).reason == reason
+
+
+@pytest.mark.parametrize("fields", [{}, {"c": "newer-code"}, {"c": "no-carrier", "a": []}])
+def test_a_reason_without_a_usable_code_keeps_its_text(fields):
+    assert decode_claim(pack({"t": 0, "h": False, "p": "a {text}", **fields})).reason.message == "a {text}"
+
+
+def test_an_unprintable_error_is_escaped():
+    claim = Claim(reason=Reason(Code.OTHER, ("two\nlines",)))
+    assert decode_claim(encode_claim(claim)).reason.message == repr("two\nlines")
 
 
 def test_a_host_entry_survives_the_wire_and_older_routers_are_not_drained():
@@ -139,7 +163,7 @@ def test_the_requests_for_a_shared_vip_are_united():
 
 def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
     one, other = sorted(HOSTS)[:2]
-    claims = {one: Claim(problem=BY_BGP), other: Claim(problem="no interface in its subnet")}
+    claims = {one: Claim(reason=BY_BGP), other: Claim(reason=NO_INTERFACE)}
     report = vip_report(ADDRESS, [], claims, frozenset({one, other}), frozenset(), {})
     assert [(host["State"], host["Reason"]) for host in report["Hosts"]] == [
         ("by BGP", ""),

@@ -5,10 +5,11 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 
-from weave.features.vip.election import VipRequest
-from weave.features.vip.eligibility import NO_INTERFACE, HostState, Lan, Nic, host_problem
-from weave.features.vip.gossip import MAX_PROBLEM_CHARACTERS
-from weave.netlink.replies import Address, NetworkDevice
+from weave.features.vip.election import Claim, VipRequest
+from weave.features.vip.eligibility import HostState, Lan, Nic, default_route_reason, forwarding_reason
+from weave.features.vip.gossip import MAX_REASON_CHARACTERS
+from weave.features.vip.reasons import DRAINED, NO_INTERFACE, Code, Reason
+from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
 VIP, VIP6 = ip_address("192.168.1.50"), ip_address("fd00:1::50")
 DEFAULTS = (ip_network("10.32.0.0/16"), ip_network("fd00:32::/64"))
@@ -17,7 +18,7 @@ NAMES = ("weave", "eth0", "wlan0", "kube-ipvs0", "down0", "veth0")
 ETH0 = Nic(2, "eth0", "02:00:00:00:00:02", ip_address("192.168.1.2"))
 
 
-def lan(*addresses: str) -> Lan:
+def lan(*addresses: str, routes: tuple[KernelRoute, ...] = ()) -> Lan:
     """Return a host with these addresses, each written as `DEVICE ADDRESS/LENGTH`."""
     devices = [
         NetworkDevice(
@@ -46,6 +47,7 @@ def lan(*addresses: str) -> Lan:
             for name, text, *expiring in map(str.split, addresses)
         ],
         "weave",
+        routes,
     )
 
 
@@ -53,11 +55,11 @@ def lan(*addresses: str) -> Lan:
     ("addresses", "expected"),
     [
         (["eth0 192.168.1.2/24"], ETH0),
-        (["down0 192.168.1.3/24"], "down0 has no carrier"),
+        (["down0 192.168.1.3/24"], Reason(Code.NO_CARRIER, ("down0",))),
         (["down0 192.168.1.3/24", "eth0 192.168.1.2/24"], ETH0),
         (["eth0 10.0.0.2/24"], NO_INTERFACE),
-        (["weave 192.168.1.2/24"], "the address is in a container subnet"),
-        (["eth0 192.168.1.2/24", "wlan0 192.168.1.50/24"], "the address is a permanent address of wlan0"),
+        (["weave 192.168.1.2/24"], Reason(Code.CONTAINER_SUBNET)),
+        (["eth0 192.168.1.2/24", "wlan0 192.168.1.50/24"], Reason(Code.PERMANENT_ADDRESS, ("wlan0",))),
         (["eth0 192.168.1.50/32 expiring"], NO_INTERFACE),
         (["kube-ipvs0 192.168.1.50/32"], NO_INTERFACE),
         (["kube-ipvs0 192.168.1.50/32", "eth0 192.168.1.2/24"], ETH0),
@@ -99,10 +101,31 @@ def test_a_host_knows_the_macs_of_all_its_interfaces_except_bridge_ports():
     ],
 )
 def test_an_eligible_host_forwards_to_the_subnet_of_the_service(vip, host, subnets, expected):
-    problem = host_problem(vip, VipRequest("", subnets=frozenset(subnets)), host, DEFAULTS)
-    assert (expected in problem, bool(problem)) == (True, bool(expected))
-    assert len(problem) <= MAX_PROBLEM_CHARACTERS
+    reason = forwarding_reason(vip, VipRequest("", subnets=frozenset(subnets)), host, DEFAULTS)
+    message = "" if reason is None else reason.message
+    assert (expected in message, bool(message)) == (True, bool(expected))
+    assert len(message) <= MAX_REASON_CHARACTERS
 
 
 def test_an_ipv6_vip_needs_an_ipv6_container_subnet():
-    assert "no IPv6 subnet" in host_problem(VIP6, VipRequest(""), HOST, DEFAULTS[:1])
+    assert "no IPv6 subnet" in forwarding_reason(VIP6, VipRequest(""), HOST, DEFAULTS[:1]).message
+
+
+@pytest.mark.parametrize(("gateway", "is_on_link"), [(None, True), (ip_address("fe80::1"), False)])
+def test_with_stateful_dhcpv6_an_on_link_route_gives_the_subnet(gateway, is_on_link):
+    host = lan("eth0 fd00:1::2/128", routes=(KernelRoute(254, ip_network("fd00:1::/64"), gateway, 2, 0),))
+    assert host.find_nic(VIP6) == (replace(ETH0, address=ip_address("fd00:1::2")) if is_on_link else NO_INTERFACE)
+
+
+@pytest.mark.parametrize(
+    ("default_routes", "other", "is_eligible"),
+    [
+        ({4}, Claim(has_default_route=True), True),
+        ({6}, Claim(has_default_route=True), False),
+        ((), Claim(), True),
+        ((), Claim(reason=DRAINED, has_default_route=True), True),
+    ],
+)
+def test_a_host_without_a_default_route_yields_to_an_eligible_host_with_one(default_routes, other, is_eligible):
+    host = replace(HOST, default_routes=frozenset(default_routes))
+    assert (default_route_reason(VIP, host, [other]) is None) == is_eligible

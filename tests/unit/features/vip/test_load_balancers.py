@@ -13,7 +13,7 @@ from weave.errors import LocalError
 from weave.features.balancing.pools import Frontend, Pool, PoolRegistry
 from weave.features.vip.election import VipRequest
 from weave.features.vip.load_balancers import LoadBalancers
-from weave.features.vip.report import NO_CLAIM
+from weave.features.vip.reasons import NO_CLAIM
 from weave.names import PeerName
 
 H1, H2 = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
@@ -58,14 +58,14 @@ class FakeVips:
                 "For": [],
                 "Holder": "",
                 "Hosts": [
-                    {"NickName": "n1", "State": state, "Reason": reason},
+                    {"NickName": "n1", "State": state, "Reason": reason, "Code": code},
                     {"NickName": "n2", "State": "unreachable", "Reason": ""},
                 ],
             }
-            for address, state, reason in (
-                ("192.168.1.50", "holds", ""),
-                ("192.168.1.51", "cannot", "used by aa:bb"),
-                ("192.168.1.52", "cannot", NO_CLAIM),
+            for address, state, reason, code in (
+                ("192.168.1.50", "holds", "", ""),
+                ("192.168.1.51", "cannot", "used by aa:bb", "address-conflict"),
+                ("192.168.1.52", "cannot", NO_CLAIM.message, NO_CLAIM.code),
             )
         ]
 

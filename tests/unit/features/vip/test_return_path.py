@@ -37,8 +37,8 @@ def test_a_replaced_host_is_dead_before_the_mesh_notices_unless_it_has_another_a
 
 def test_bgp_neighbours_use_a_lost_host_for_some_time_where_bgp_announces_the_addresses() -> None:
     hosts = without(H1)
-    assert hosts.dead((), (), 1.0) == frozenset()
-    assert hosts.dead((), (), 1.0 + GRACEFUL_RESTART_S) == {H1}
+    assert hosts.dead({H2}, (), 1.0, {H1}) == frozenset()
+    assert hosts.dead({H2}, (), 1.0 + GRACEFUL_RESTART_S, {H1}) == {H1}
 
 
 def test_a_host_that_returns_is_not_dead() -> None:

@@ -16,15 +16,11 @@ MEMBERS = {Frontend(VIP, "tcp", 80): [WEB1, WEB2], Frontend(OTHER_VIP, "tcp", 80
 def test_the_next_hop_of_a_connection_is_not_replaced_for_each_packet():
     """The kernel keeps each deleted element for a second, so thousands of them would slow down and break a transfer."""
     _, redirect = return_path_tables(ReturnPath({}, (), RANGES, "weave", MAC))
-    rules = [
-        line for line in redirect.structure.splitlines() if "update @next_hops" in line and "delete @next_hops" in line
-    ]  # an update alone only renews the timeout
-    assert len(rules) == len(RANGES)
-    for rule in rules:
-        condition, _, writing = rule.partition(" delete @next_hops")
-        known = condition.rpartition(" != ")[2]
-        assert known.startswith("@learned")
-        assert f" add {known} " in writing
+    chains = {chain.name: chain.rules for chain in redirect.chains}
+    for version in (network.version for network in RANGES):
+        assert not any("delete @next_hops" in rule for rule in chains[f"request{version}"])
+        assert chains[f"request{version}"][0].endswith(f" != @learned{version} jump learn{version}")
+        assert f" add @learned{version} " in chains[f"learn{version}"][0]
 
 
 def test_nat_is_reversed_only_for_a_backend_with_one_frontend():

@@ -1,7 +1,7 @@
 """A change of a table costs in proportion to the change."""
 
 from weave.addresses import parse_address, parse_network
-from weave.features.balancing.content import MAX_TRANSACTION_BYTES, Content, decode
+from weave.features.balancing.frontend_table import MAX_TRANSACTION_BYTES, FrontendTable, decode
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.balancing.slots import Assignment, assign
 from weave.nft.hooks import SERVICES
@@ -14,7 +14,7 @@ TWO = assign(Pool(WEBS[:2]))
 def test_a_change_sends_the_same_messages_among_10_and_among_1000_services() -> None:
     few, many = (
         [
-            *Content(SERVICES, dict.fromkeys(FRONTENDS[:count], TWO)).apply(
+            *FrontendTable(SERVICES, dict.fromkeys(FRONTENDS[:count], TWO)).apply(
                 {FRONTENDS[0]: assign(Pool(WEBS[:3])), FRONTENDS[1]: TWO}
             )
         ]
@@ -25,14 +25,14 @@ def test_a_change_sends_the_same_messages_among_10_and_among_1000_services() -> 
 
 
 def test_a_large_pool_is_split_into_transactions_that_fit_the_socket() -> None:
-    transactions = [*Content(SERVICES).apply({FRONTENDS[0]: assign(Pool(WEBS))})]
+    transactions = [*FrontendTable(SERVICES).apply({FRONTENDS[0]: assign(Pool(WEBS))})]
     assert len(transactions) > 1
     assert all(sum(len(item.body) for item in batch) < 1.5 * MAX_TRANSACTION_BYTES for batch in transactions)
 
 
 def test_only_port_ranges_and_source_restrictions_change_the_rules() -> None:
     ports = FRONTENDS[0]._replace(last=90)
-    content = Content(SERVICES, {ports: TWO, FRONTENDS[1]: TWO})
+    content = FrontendTable(SERVICES, {ports: TWO, FRONTENDS[1]: TWO})
     assert not content.changes_rules({ports: Assignment(), FRONTENDS[1]: None, FRONTENDS[2]: TWO})
     assert content.changes_rules({ports: None})
     assert content.changes_rules({FRONTENDS[1]: TWO._replace(allowed=(parse_network("10.0.0.0/8"),))})

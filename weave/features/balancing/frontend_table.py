@@ -34,7 +34,7 @@ ReadSet = Callable[[str], Iterable[tuple[bytes, bytes]]]
 """Returns the keys and values of a set in the kernel's encoding."""
 
 
-class Content:
+class FrontendTable:
     """The frontends of one load balancer table, with their backends."""
 
     def __init__(self, name: TableName, frontends: Assignments | None = None) -> None:
@@ -49,8 +49,8 @@ class Content:
     def changes_rules(self, changes: Changes) -> bool:
         """Return whether the changes alter the table's rules, so that `nft` has to reload the whole table."""
 
-        def rules(frontend: Frontend, item: Assignment | None) -> object:
-            return (item.allowed,) if item is not None and has_rules(frontend, item) else None
+        def rules(frontend: Frontend, assignment: Assignment | None) -> object:
+            return (assignment.allowed,) if assignment is not None and has_rules(frontend, assignment) else None
 
         return any(rules(key, new) != rules(key, self.frontends.get(key)) for key, new in changes.items())
 
@@ -90,13 +90,15 @@ class Content:
 
 
 def _transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
-    batch, size = list[Message](), 0
+    batch = list[Message]()
+    size = 0
     for step in steps:
         batch += step
         size += sum(len(message.body) for message in step)
         if size > MAX_TRANSACTION_BYTES:
             yield as_batch(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield as_batch(batch)
 
@@ -107,7 +109,8 @@ def _update_steps(table: str, frontend: Frontend, old: Assignment, new: Assignme
 
     New elements are added before old elements are removed, so that the frontend has a backend after every step.
     """
-    before, after = _elements(frontend, old), _elements(frontend, new)
+    before = _elements(frontend, old)
+    after = _elements(frontend, new)
     keys = [key for key in after if after[key] != before.get(key)] + [key for key in before if key not in after]
     chunks = (keys[start : start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))
     return [
@@ -125,14 +128,15 @@ def _elements(frontend: Frontend, assignment: Assignment) -> dict[tuple[str, byt
     if frontend.last:
         name = range_map(frontend)
         return {(name, number): slot[:-2] for number, slot in slots.items()}
-    version, ports = frontend.address.version, {slot[-2:] for slot in assignment.slots}
+    version = frontend.address.version
+    ports = {slot[-2:] for slot in assignment.slots}
     key = frontend.address.packed + _PROTOCOL_AND_PORT.pack(PROTOCOL_NUMBERS[frontend.protocol], frontend.port)
-    found = (
+    elements = (
         {(f"ports{version}", key): ports.pop()}
         if len(ports) == 1
         else {(f"slot_ports{version}", key + number): slot[-2:] for number, slot in slots.items()}
     )
-    return found | {(f"slots{version}", key + number): slot[:-2] for number, slot in slots.items()}
+    return elements | {(f"slots{version}", key + number): slot[:-2] for number, slot in slots.items()}
 
 
 def decode(sets: Collection[str], read: ReadSet) -> Assignments | None:
@@ -146,12 +150,12 @@ def decode(sets: Collection[str], read: ReadSet) -> Assignments | None:
         return None
     if any(slots and max(slots) - min(slots) >= len(slots) for slots in by_frontend.values()):
         return None
-    found = {
+    frontends = {
         frontend: Assignment(tuple(slots[number] for number in sorted(slots)), min(slots, default=0))
         for frontend, slots in by_frontend.items()
     }
     vips = {ip_address(key) for version in IP for key, _ in read(f"vips{version}")}
-    return found | {Frontend(vip, "tcp", 0): EMPTY for vip in vips - {frontend.address for frontend in found}}
+    return frontends | {Frontend(vip, "tcp", 0): EMPTY for vip in vips - {frontend.address for frontend in frontends}}
 
 
 def _decode_slots(sets: Collection[str], read: ReadSet) -> dict[Frontend, dict[int, bytes]]:
@@ -162,14 +166,14 @@ def _decode_slots(sets: Collection[str], read: ReadSet) -> dict[Frontend, dict[i
             size = len(key) - 12
             port = value[size : size + 2] or ports.get(key) or ports[key[:-4]]  # older releases have it in the value
             by_key.setdefault(key[:-4], {})[int.from_bytes(key[-4:], sys.byteorder)] = value[:size] + port
-    found = {
+    by_frontend = {
         Frontend(ip_address(key[:-8]), PROTOCOLS[key[-8]], int.from_bytes(key[-4:-2])): slots
         for key, slots in by_key.items()
     }
     for name in sets:
         if name.startswith(RANGE_PREFIX):
             address, protocol, first, last = name.removeprefix(RANGE_PREFIX).split("_")
-            found[Frontend(ip_address(bytes.fromhex(address)), protocol, int(first), int(last))] = {
+            by_frontend[Frontend(ip_address(bytes.fromhex(address)), protocol, int(first), int(last))] = {
                 int.from_bytes(key, sys.byteorder): value + int(first).to_bytes(2) for key, value in read(name)
             }
-    return found
+    return by_frontend

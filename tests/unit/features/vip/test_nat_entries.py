@@ -1,0 +1,57 @@
+"""Which conntrack entries move with a VIP, and their wire format."""
+
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from weave.features.vip.nat_entries import decode_entries, encode_entries, freshness, is_movable, is_unused_copy, vip_of
+from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, TCP_CONNTRACK_ESTABLISHED, NatEntry
+from weave.wire import WireError
+
+CLIENT, VIP, HOST, BACKEND = map(ip_address, ("192.0.2.90", "192.0.2.50", "192.0.2.1", "10.32.0.2"))
+TIME_WAIT = 7
+TCP = NatEntry(
+    IPPROTO_TCP, CLIENT, 40000, VIP, 80, BACKEND, 8080, CLIENT, 40000, True, tcp_state=TCP_CONNTRACK_ESTABLISHED
+)._replace(timeout_s=431000)
+EGRESS = NatEntry(IPPROTO_UDP, BACKEND, 5060, CLIENT, 5060, CLIENT, 5060, VIP, 1024, False, timeout_s=30)
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        (TCP, True),
+        (EGRESS, True),
+        (TCP._replace(tcp_state=TIME_WAIT), False),
+        (TCP._replace(client=HOST), False),
+        (TCP._replace(client=BACKEND), False),
+        (TCP._replace(has_zone=True), False),
+        (TCP._replace(server=VIP, server_port=80), False),
+    ],
+)
+def test_only_open_connections_of_external_machines_move(entry: NatEntry, expected: bool) -> None:
+    assert is_movable(entry, {HOST}, [ip_network("10.32.0.0/12")]) is expected
+
+
+def test_the_vip_is_the_destination_before_dnat_or_the_source_after_snat() -> None:
+    assert vip_of(TCP) == vip_of(EGRESS) == VIP
+
+
+def test_entries_survive_the_wire() -> None:
+    client, vip, backend = map(ip_address, ("fd00::90", "fd00::50", "fd00:32::2"))
+    entries = [TCP, EGRESS, TCP._replace(client=client, address=vip, server=backend, source=client)]
+    assert decode_entries(encode_entries(entries)) == entries
+
+
+@pytest.mark.parametrize("data", [b"\4", b"\5" + encode_entries([TCP])[1:], b"\4\1" + encode_entries([TCP])[2:]])
+def test_malformed_entries_are_refused(data: bytes) -> None:
+    with pytest.raises(WireError):
+        decode_entries(data)
+
+
+def test_a_connection_with_data_in_flight_is_fresher_than_an_idle_one_or_a_copy() -> None:
+    closed = TCP._replace(tcp_state=TIME_WAIT)
+    copy = TCP._replace(timeout_s=200)
+    idle = TCP._replace(is_assured=True)
+    sending = idle._replace(timeout_s=300)
+    assert freshness(closed) < freshness(copy) < freshness(idle) < freshness(sending)
+    assert (is_unused_copy(copy), is_unused_copy(idle)) == (True, False)

@@ -1,0 +1,252 @@
+"""Hand over conntrack entries to the hosts that are about to receive a VIP's packets (decision 0037).
+
+    1. `send`           the sender copies its entries to the receivers, which then start to drop unknown TCP segments
+    2. the caller       moves the VIP: by gratuitous ARP, or by a BGP update
+    3. `send_new`       the sender copies the entries of the connections that began between the steps 1 and 2
+
+A handover that fails or times out is logged, and the VIP moves anyway. The new host then balances the remaining
+connections again, as after a power cut.
+
+A masqueraded connection keeps the sender's address as its source, so its replies still pass the sender. The sender
+tracks these connections, and keeps their entries alive on both hosts.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
+from typing import Protocol, TypeVar, TypeVarTuple
+
+import trio
+
+from weave.addresses import IPAddress, IPNetwork
+from weave.controllers.component import Component
+from weave.controllers.rpc import Body, RpcChannel, call_all
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.vip import conntrack
+from weave.features.vip.gossip import decode_vip
+from weave.features.vip.nat_entries import decode_entries, encode_entries, is_unused_copy, vip_of
+from weave.hooks import Hook
+from weave.logs import fields
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+from weave.netlink.conntrack import NatEntry
+from weave.system.reconciler import Reconciler
+from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_list, expect_str
+
+log = logging.getLogger("weave.vip")
+
+CONNTRACK = "conntrack"
+"""The message kind of the RPC, and the capability of the routers that handle it."""
+ROUND_TIMEOUT_S = 3.0
+"""How long the entries may delay the move of a VIP."""
+ENTRIES_PER_REQUEST = 500
+VIPS_PER_REQUEST = 2048
+"""Each of these limits keeps a request below the mesh's limit of 64 KiB."""
+MAX_RECEIVERS = 64
+"""Few routers use more ECMP paths."""
+REFRESH_INTERVAL_S = 60.0
+"""How often the entries of masqueraded connections are refreshed. They would expire after five minutes."""
+
+T = TypeVar("T")
+R = TypeVar("R")
+Args = TypeVarTuple("Args")
+Receivers = Mapping[IPAddress, Set[PeerName]]
+"""The hosts that receive the packets of each VIP."""
+
+
+class ThreadRunner(Protocol):
+    """Calls the blocking functions of `conntrack`."""
+
+    async def __call__(self, function: Callable[[*Args], R], /, *args: *Args) -> R:
+        """Call the function without blocking the event loop."""
+
+
+async def _in_thread(function: Callable[[*Args], R], /, *args: *Args) -> R:
+    return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
+
+
+class ConnectionHandover:
+    """Sends and receives the conntrack entries of VIPs that move."""
+
+    def __init__(
+        self, mesh: MeshService, me: PeerName, ranges: Collection[IPNetwork], run_in_thread: ThreadRunner = _in_thread
+    ) -> None:
+        """`ranges` are the container ranges."""
+        self._mesh = mesh
+        self._me = me
+        self._ranges = ranges
+        self._run_in_thread = run_in_thread
+        self.on_incoming = Hook[[Collection[IPAddress]]]()
+        """Called with the VIPs whose packets are about to arrive, while some of their entries are still missing."""
+        self._rpc = RpcChannel(mesh, CONNTRACK, self._respond)
+        self._moved: dict[IPAddress, Set[PeerName]] = {}
+        """The other hosts that receive the packets of each VIP, while this host may have entries for the VIP."""
+        self._sent: set[tuple[PeerName, bytes]] = set()
+        """The receiver and the key of each entry that the last `send` has copied."""
+        self._refresh = Reconciler(
+            "vip-handover", self._refresh_entries, impact="connections that have moved to another host may stall"
+        )
+
+    @property
+    def component(self) -> Component:
+        """Return the tasks and handlers that the router runs for handovers."""
+        return Component(
+            name="connection handover",
+            tasks=(self._rpc.run, self._refresh.run),
+            messages={CONNTRACK: self._rpc.message},
+            features={CONNTRACK: True},
+            refused=lambda: self._rpc.refused,
+        )
+
+    def capable_peers(self) -> frozenset[PeerName]:
+        """Return the other reachable hosts whose routers support handovers."""
+        return frozenset(
+            peer.name
+            for peer in self._mesh.core.peers()
+            if peer.reachable and peer.name != self._me and peer.features.get(CONNTRACK) is True
+        )
+
+    def owner_changed(self, vip: IPAddress, owner: PeerName) -> None:
+        """Record the new owner of a VIP. This also prepares this host's entries for a failback after a failover."""
+        if owner == self._me:
+            self._moved.pop(vip, None)
+        else:
+            self._moved[vip] = {owner}
+            self._refresh.trigger()
+
+    async def send(self, receivers: Receivers, *, with_copies: bool = True) -> None:
+        """Copy this host's entries before VIPs move. `with_copies` includes the unused copies from other hosts."""
+        self._sent = set()
+        await self._send_round(receivers, is_first=True, with_copies=with_copies)
+
+    async def send_new(self, receivers: Receivers) -> None:
+        """Copy the entries that are newer than the last `send`, after VIPs have moved."""
+        await self._send_round(receivers, is_first=False, with_copies=False)
+        self._sent = set()
+
+    async def exchange(
+        self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
+    ) -> None:
+        """Make each sender `send` or `send_new` its entries to all receivers, because ECMP may move any connection."""
+        available = self.capable_peers() | {self._me}
+        ordered = sorted(senders & available)
+        targets = sorted(receivers & available)[:MAX_RECEIVERS]
+
+        async def ask(sender: PeerName, _name: str) -> None:
+            for chunk in _chunks([*vips], VIPS_PER_REQUEST):
+                request: dict[str, Plain] = {
+                    "send": [vip.packed for vip in chunk],
+                    "to": [*targets],
+                    "first": is_first,
+                    "copies": sender == ordered[0],  # all senders have the same copies
+                }
+                await (self._respond(request) if sender == self._me else self._rpc.call(sender, request))
+
+        _, errors = await call_all({sender: sender for sender in ordered}, ask, ROUND_TIMEOUT_S)
+        self._log_errors(errors)
+
+    async def dependent_connections(self) -> Counter[IPAddress]:
+        """Count, for each VIP, the TCP connections that have moved but whose replies still pass this host."""
+        moved = dict(self._moved)
+        if not moved:
+            return Counter()
+        entries = await self._run_in_thread(conntrack.masqueraded_here, await self._export(moved))
+        closed: set[NatEntry] = set()
+
+        async def ask(peer: PeerName, _name: str) -> None:
+            for batch in _chunks([entry for entry in entries if peer in moved[vip_of(entry)]], ENTRIES_PER_REQUEST):
+                reply = await self._rpc.call(peer, {"refresh": encode_entries(batch)})
+                results = expect_bytes(reply.get("established"), "the states of connections", size=len(batch))
+                closed.update(entry for entry, is_established in zip(batch, results, strict=True) if not is_established)
+
+        await call_all({peer: peer for peer in self._capable_receivers(moved)}, ask, ROUND_TIMEOUT_S)
+        still_open = [entry for entry in entries if entry not in closed]
+        await self._run_in_thread(conntrack.refresh_established, still_open)
+        return Counter(map(vip_of, still_open))
+
+    async def _refresh_entries(self) -> None:
+        if await self.dependent_connections():
+            self._refresh.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
+
+    async def _export(self, vips: Collection[IPAddress]) -> list[NatEntry]:
+        return await self._run_in_thread(conntrack.export_entries, frozenset(vips), self._ranges)
+
+    def _capable_receivers(self, receivers: Receivers) -> frozenset[PeerName]:
+        return self.capable_peers() & {peer for peers in receivers.values() for peer in peers}
+
+    async def _send_round(self, receivers: Receivers, *, is_first: bool, with_copies: bool) -> None:
+        peers = self._capable_receivers(receivers)
+        if not peers:
+            return
+        deadline = trio.current_time() + ROUND_TIMEOUT_S
+        try:
+            with trio.fail_at(deadline):
+                entries = [entry for entry in await self._export(receivers) if with_copies or not is_unused_copy(entry)]
+        except (WeaveError, trio.TooSlowError) as exc:
+            self._log_errors({self._me: str(exc) or "reading conntrack timed out"})
+            return
+
+        async def send_to(peer: PeerName, _name: str) -> None:
+            unsent = [
+                entry for entry in entries if peer in receivers[vip_of(entry)] and (peer, entry.key) not in self._sent
+            ]
+            for batch in _chunks(unsent, ENTRIES_PER_REQUEST):
+                reply = await self._rpc.call(peer, {"add": encode_entries(batch)})
+                if "error" in reply:
+                    self._log_errors({peer: expect_str(reply["error"], "an error")})
+                    return
+                self._sent.update((peer, entry.key) for entry in batch)
+            for vips in _chunks([vip for vip in receivers if is_first and peer in receivers[vip]], VIPS_PER_REQUEST):
+                await self._rpc.call(peer, {"incoming": [vip.packed for vip in vips]})
+
+        _, errors = await call_all({peer: peer for peer in peers}, send_to, max(0.0, deadline - trio.current_time()))
+        self._log_errors(errors)
+        self._moved |= {vip: hosts - {self._me} for vip, hosts in receivers.items()}
+        self._refresh.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
+
+    def _log_errors(self, errors: Mapping[str, str]) -> None:
+        nicknames = self._mesh.core.nicknames() if errors else {}
+        for peer, reason in errors.items():
+            log.warning(
+                "incomplete handover of a VIP's conntrack entries; open connections may be reset",
+                extra=fields(host=nicknames.get(PeerName(peer)) or peer, reason=reason),
+            )
+
+    async def _respond(self, request: Body) -> Mapping[str, Plain]:
+        try:
+            return await self._execute(request)
+        except EnvironmentFailure as exc:
+            self._log_errors({self._me: str(exc)})
+            return {"error": "cannot update conntrack; see the log of that host"}
+
+    async def _execute(self, request: Body) -> Mapping[str, Plain]:
+        if "add" in request:
+            await self._run_in_thread(conntrack.import_entries, _read_entries(request["add"]))
+        elif "incoming" in request:
+            self.on_incoming(_read_vips(request["incoming"]))
+        elif "refresh" in request:
+            results = await self._run_in_thread(conntrack.refresh_established, _read_entries(request["refresh"]))
+            return {"established": bytes(results)}
+        elif "send" in request:
+            names = expect_list(request.get("to"), "the receivers", most=MAX_RECEIVERS)
+            peers = frozenset(PeerName(expect_str(name, "a receiver")) for name in names)
+            receivers = dict.fromkeys(_read_vips(request["send"]), peers)
+            if expect_bool(request.get("first"), "the round of a handover"):
+                await self.send(receivers, with_copies=expect_bool(request.get("copies"), "the flag for copies"))
+            else:
+                await self.send_new(receivers)
+        else:
+            raise WireError("unknown conntrack request")
+        return {}
+
+
+def _read_entries(value: object) -> list[NatEntry]:
+    return decode_entries(expect_bytes(value, "conntrack entries"))
+
+
+def _read_vips(value: object) -> list[IPAddress]:
+    return [decode_vip(expect_bytes(vip, "a VIP")) for vip in expect_list(value, "VIPs", most=VIPS_PER_REQUEST)]
+
+
+def _chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+    return (items[start : start + size] for start in range(0, len(items), size))
