@@ -471,7 +471,8 @@ class VipController:
             del self._adopted[vip]
             if self.owner(vip) not in self._reachable():
                 log.info("adopted a VIP of the previous router process", extra=fields(address=vip))
-                claim = replace(claim, term=election.next_term(self._claims.of(vip)), is_owner=True)
+                term = election.next_term(self._claims.of(vip)) + 1  # outranks a peer that claims it at the same time
+                claim = replace(claim, term=term, is_owner=True)
         self._claims.publish(vip, claim)
         action = self._decide(vip)
         is_justified = action is Action.KEEP and (is_owned or vip in self._acquiring)

@@ -67,7 +67,7 @@ class Host:
 
 
 @pytest.fixture
-async def hosts(nursery: trio.Nursery, autojump_clock: MockClock) -> list[Host]:
+async def hosts(nursery: trio.Nursery) -> list[Host]:
     by_name: dict[PeerName, Host] = {}
     for name in (H1, H2, H3):
         by_name[name] = Host(name, by_name)
@@ -76,7 +76,7 @@ async def hosts(nursery: trio.Nursery, autojump_clock: MockClock) -> list[Host]:
     return [*by_name.values()]
 
 
-async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host]) -> None:
+async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host], autojump_clock: MockClock) -> None:
     owner, successor, other = hosts
     owner.open(*range(1, 2 * ENTRIES_PER_REQUEST))
     await owner.handover.send({VIP: {H2}})
@@ -86,7 +86,9 @@ async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host]
     assert (successor.imported, successor.incoming, other.entries) == (len(owner.entries), [VIP], {})
 
 
-async def test_an_older_router_gets_no_entries_and_causes_no_delay(hosts: list[Host]) -> None:
+async def test_an_older_router_gets_no_entries_and_causes_no_delay(
+    hosts: list[Host], autojump_clock: MockClock
+) -> None:
     owner, successor, _ = hosts
     owner.open(1)
     successor.features = {}
@@ -97,7 +99,7 @@ async def test_an_older_router_gets_no_entries_and_causes_no_delay(hosts: list[H
 
 @pytest.mark.parametrize(("is_full", "delay_s"), [(False, ROUND_TIMEOUT_S), (True, 0)])
 async def test_a_failed_handover_is_logged_and_ends_in_time(
-    hosts: list[Host], is_full: bool, delay_s: float, caplog: pytest.LogCaptureFixture
+    hosts: list[Host], autojump_clock: MockClock, is_full: bool, delay_s: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     owner, successor, _ = hosts
     owner.open(1)
@@ -108,7 +110,9 @@ async def test_a_failed_handover_is_logged_and_ends_in_time(
     assert "incomplete handover" in caplog.text
 
 
-async def test_before_an_ecmp_change_every_remaining_host_gets_all_connections(hosts: list[Host]) -> None:
+async def test_before_an_ecmp_change_every_remaining_host_gets_all_connections(
+    hosts: list[Host], autojump_clock: MockClock
+) -> None:
     for port, host in enumerate(hosts, 1):
         host.open(port)
     await hosts[0].handover.exchange([VIP], {H1, H2, H3}, {H2, H3}, is_first=True)
@@ -116,7 +120,7 @@ async def test_before_an_ecmp_change_every_remaining_host_gets_all_connections(h
 
 
 async def test_a_masqueraded_connection_depends_on_the_old_host_until_the_new_host_sees_its_end(
-    hosts: list[Host],
+    hosts: list[Host], autojump_clock: MockClock
 ) -> None:
     owner, successor, _ = hosts
     owner.open(1)

@@ -1,0 +1,174 @@
+"""One host's service controller, with fake containers, address allocation and nftables."""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+
+from store.memory import MemoryStore
+from tests.unit.nft.test_managed import FakeKernel
+from weave.address_ranges import AddressRanges
+from weave.addresses import IPAddress, IPInterface, ip_network, parse_interface
+from weave.api.address_request import AddressRequest, SpecificAddress
+from weave.api.control import ContainerAttachment
+from weave.controllers.synced import Synced
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.balancing.pools import Frontend
+from weave.features.balancing.ruleset import Assignments
+from weave.features.services import balancer, local_backends, tables
+from weave.features.services.controller import Services
+from weave.features.services.gossip import BACKENDS, Backend
+from weave.features.services.namespaces import Client
+from weave.features.vip.feature import Vips
+from weave.hooks import Hook
+from weave.mesh.gossip.entries import ChannelChange
+from weave.names import PeerName
+from weave.net import Endpoint
+from weave.nft import conntrack, managed
+
+ME, PEER = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2))
+
+
+class Addresses:
+    """Allocates service IPs from 10.32.1.1."""
+
+    def __init__(self) -> None:
+        self.allocated: dict[str, list[IPInterface]] = {}
+        self._count = 0
+
+    def expand(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
+        return requests
+
+    async def fulfil(self, owner_id: str, request: AddressRequest) -> IPInterface:
+        self._count += 1
+        is_specific = isinstance(request, SpecificAddress)
+        address = request.interface if is_specific else parse_interface(f"10.32.1.{self._count}/12")
+        self.allocated.setdefault(owner_id, []).append(address)
+        return address
+
+    async def release(self, owner_id: str, _address: IPAddress | None) -> None:
+        self.allocated.pop(owner_id, None)
+
+    def owned(self) -> dict[str, list[IPInterface]]:
+        return dict(self.allocated)
+
+
+class Host:
+    """Runs `Services`, and records what it does to the containers."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.attachments: list[ContainerAttachment] = []
+        self.unhealthy: set[str] = set()
+        self.addresses = Addresses()
+        self.reserved: dict[IPAddress, frozenset[PeerName]] = {}
+        self.loads = 0
+        self.load_error = ""
+        self.flushed: set[str] = set()
+        """The containers whose table another program has deleted."""
+        self.scanned: list[str] = []
+        """The containers whose untranslated conntrack entries were deleted."""
+        self.snapshots: list[Any] = []
+        self._patch(monkeypatch)
+        core = SimpleNamespace(
+            write_ahead_rows=lambda *_: [], reachable=lambda: {ME, PEER}, nicknames=dict, peers=tuple
+        )
+        mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core)
+        settings: Any = SimpleNamespace(
+            bridge="weave",
+            bgp=(),
+            nickname="h1",
+            external_range=AddressRanges(()),
+            container_ranges=(ip_network("10.32.0.0/12"),),
+        )
+        exposure: Any = SimpleNamespace(on_addresses=Hook(), is_gateway=False, is_exposed=False)
+        store = MemoryStore()
+        synced = Synced(ME, expects_peers=False)
+        self.services = Services(
+            settings,
+            mesh=mesh,
+            me=ME,
+            store=store,
+            synced=synced,
+            datapath=SimpleNamespace(bridge_addresses=list),
+            ipam=None,
+            address_manager=self.addresses,
+            reserve=self.reserved.update,
+            name_registrar=SimpleNamespace(enabled=False),
+            exposure=exposure,
+            containers=SimpleNamespace(attachments=lambda: self.attachments),
+            endpoints=self._endpoints,
+            vips=Vips(settings, mesh, ME, store, exposure, synced, self._endpoints),
+        )
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        await nursery.start(self.services.run)
+        self.reach(PEER)
+        await trio.sleep(10)
+
+    def reach(self, *peers: PeerName) -> None:
+        self.services.component.peers_changed(frozenset({ME, *peers}))
+
+    def attach(self, name: str, address: str, **labels: str) -> ContainerAttachment:
+        mac = f"02:00:00:00:01:{len(self.attachments):02x}"
+        addresses = (parse_interface(f"{address}/12"),)
+        self.attachments.append(ContainerAttachment(name, "ethwe", mac, addresses, 1450, Path(name), labels=labels))
+        self.services.containers_changed()
+        return self.attachments[-1]
+
+    def receive_backends(self, service: str, *backends: Backend) -> None:
+        change = ChannelChange(PEER, BACKENDS.encode_key(service), BACKENDS.encode(backends))
+        self.services.component.channels[BACKENDS.channel]([change])
+
+    async def backends_in(self, container: str) -> dict[Frontend, set[str]]:
+        """Let the controller settle; return the backends in a container's table."""
+        await trio.sleep(5)
+        client_tables = self.services._balancer.tables
+        return {
+            frontend: {".".join(map(str, slot[:4])) for slot in assignment.slots}
+            for client in client_tables.clients
+            if client.container == container
+            for frontend, assignment in client_tables.content(client).frontends.items()
+        }
+
+    def _endpoints(self) -> list[Endpoint]:
+        return [
+            Endpoint(local.mac, local.addresses, local.container, local.interface, ME) for local in self.attachments
+        ]
+
+    def _patch(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        kernel = FakeKernel()
+        monkeypatch.setattr(managed, "host_nftables", lambda: kernel)
+        monkeypatch.setattr(conntrack, "delete_stale_on_host", lambda _is_stale: None)
+        monkeypatch.setattr(local_backends, "check", self._check)
+        monkeypatch.setattr(balancer, "in_each", self._in_each)
+        monkeypatch.setattr(
+            balancer, "end_stale_connections", lambda _netlink, snapshot: self.snapshots.append(snapshot)
+        )
+        monkeypatch.setattr(tables, "in_each", self._in_each)
+        monkeypatch.setattr(tables, "namespace", nullcontext)
+        monkeypatch.setattr(tables, "load_table", self._load_table)
+        monkeypatch.setattr(tables, "_adopt", lambda *_: tables._ContainerTable())
+        monkeypatch.setattr(tables, "_is_intact", lambda _table, netlink: netlink.container not in self.flushed)
+        monkeypatch.setattr(tables, "delete_stale", lambda netlink, _test: self.scanned.append(netlink.container))
+
+    async def _check(self, attachment: ContainerAttachment, *_: object) -> str:
+        return "connection refused" if attachment.container in self.unhealthy else ""
+
+    async def _in_each(
+        self, clients: Iterable[Client], job: Callable[[Client, Any], Any]
+    ) -> dict[Client, Any | WeaveError]:
+        await trio.lowlevel.checkpoint()
+        return {
+            client: job(client, SimpleNamespace(container=client.container, transact=lambda *_: None))
+            for client in clients
+        }
+
+    async def _load_table(self, netns: Path, _frontends: Assignments, *, is_filled: bool) -> None:
+        if self.load_error:
+            raise EnvironmentFailure(self.load_error)
+        self.loads += 1
+        self.flushed.discard(str(netns))

@@ -1,0 +1,131 @@
+"""The service controller, with its registry, balancer and container tables, on a mock clock."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.unit.features.services.host import Host
+from weave.addresses import parse_address, parse_interface
+from weave.api.address_request import SpecificAddress
+from weave.api.errors import Conflict, NotFound
+from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.controllers.names.name_servers import RESTART_S
+from weave.errors import EnvironmentFailure, LocalError
+from weave.features.balancing.pools import Frontend
+from weave.features.services import registry
+from weave.features.services.controller import RESYNC_S
+from weave.features.services.gossip import Backend, BackendState
+
+SHOP = ServiceSpec("shop", (ServicePort(80, 8080),), "label:app=web", HealthCheck("tcp", 8080))
+SERVICE_IP = parse_address("10.32.1.1")
+HTTP = Frontend(SERVICE_IP, "tcp", 80)
+LOCAL, REMOTE = "10.32.0.2", "10.32.0.3"
+
+
+@pytest.fixture
+async def host(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Host:
+    """Return a host with a client and a backend of the service shop, which has another backend on a peer."""
+    host = Host(monkeypatch)
+    host.attach("client", "10.32.0.1")
+    host.attach("web", LOCAL, app="web")
+    await host.start(nursery)
+    await host.services.add(SHOP)
+    host.receive_backends("shop", Backend(parse_address(REMOTE), BackendState.UP))
+    assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
+    return host
+
+
+async def test_a_failed_health_check_removes_the_backend_without_a_reload(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    loads = host.loads
+    host.unhealthy.add("web")
+    assert await host.backends_in("client") == {HTTP: {REMOTE}}
+    assert {target.address for target in host.snapshots[-1].pools[HTTP].draining} == {parse_address(LOCAL)}
+    host.unhealthy.clear()
+    assert (await host.backends_in("client"), host.loads) == ({HTTP: {LOCAL, REMOTE}}, loads)
+
+
+async def test_a_drained_host_keeps_its_route_but_gets_no_new_connections(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    host.services.drain_host(True)
+    assert await host.backends_in("client") == {HTTP: {REMOTE}}
+    assert host.services.draining_addresses() == {SERVICE_IP}
+
+
+async def test_the_backends_of_an_unreachable_host_are_a_last_resort_while_its_router_may_restart(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    host.reach()
+    assert await host.backends_in("client") == {HTTP: {LOCAL}}
+    host.unhealthy.add("web")
+    assert await host.backends_in("client") == {HTTP: {REMOTE}}
+    await trio.sleep(RESTART_S + RESYNC_S)
+    assert await host.backends_in("client") == {HTTP: set()}
+
+
+async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autojump_clock: MockClock) -> None:
+    loads = host.loads
+    await host.services.prepare(host.attach("late", "10.32.0.4"))
+    assert host.loads == loads + 1
+
+
+async def test_a_flushed_table_is_restored(host: Host, autojump_clock: MockClock) -> None:
+    host.flushed.add("client")
+    assert (await host.backends_in("client"), host.flushed) == ({HTTP: {LOCAL, REMOTE}}, set())
+
+
+async def test_untranslated_flows_are_deleted_after_a_udp_frontend_is_added_or_restored(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    assert host.scanned == []
+    await host.services.add(replace(SHOP, ports=(ServicePort(53, 53, "udp"),)))
+    await trio.sleep(5)
+    assert sorted(host.scanned) == ["client", "web"]
+    host.flushed.add("client")
+    await trio.sleep(5)
+    assert host.scanned[2:] == ["client"]
+
+
+async def test_a_table_that_cannot_be_loaded_is_reported_and_retried(host: Host, autojump_clock: MockClock) -> None:
+    host.load_error = "nft is broken"
+    with pytest.raises(EnvironmentFailure, match="is stored, but does not work on this host: nft is broken"):
+        await host.services.add(replace(SHOP, ports=(ServicePort(100, 100, count=10),)))
+    await trio.sleep(30)
+    assert "nft is broken" in str([*host.services.component.warnings()])
+    host.load_error = ""
+    await trio.sleep(30)
+    assert await host.backends_in("client") == {Frontend(SERVICE_IP, "tcp", 100, 109): {LOCAL, REMOTE}}
+    assert [*host.services.component.warnings()] == []
+
+
+async def test_a_changed_service_keeps_its_ip(host: Host, autojump_clock: MockClock) -> None:
+    report = await host.services.add(replace(SHOP, is_sticky=True))
+    assert (report["Addresses"], len(report["Changes"])) == ([str(SERVICE_IP)], 1)
+    with pytest.raises(Conflict, match="to change the address"):
+        await host.services.add(SHOP, [SpecificAddress(parse_interface("10.32.1.9/12"))])
+
+
+async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, autojump_clock: MockClock) -> None:
+    assert host.reserved[SERVICE_IP]
+    await host.services.remove("shop")
+    assert await host.backends_in("client") == {}
+    assert (host.addresses.allocated, host.reserved[SERVICE_IP]) == ({}, frozenset())
+    assert any(SERVICE_IP in snapshot.removed_vips for snapshot in host.snapshots)
+    with pytest.raises(NotFound):
+        await host.services.remove("shop")
+
+
+async def test_a_refused_service_allocates_nothing(
+    host: Host, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other = replace(SHOP, name="other")
+    with pytest.raises(Conflict, match="address of another service"):
+        await host.services.add(other, [SpecificAddress(parse_interface(f"{SERVICE_IP}/12"))])
+    monkeypatch.setattr(registry, "MAX_SERVICES", 1)
+    with pytest.raises(LocalError, match="limit of 1 services"):
+        await host.services.add(other)
+    assert len(host.addresses.allocated) == 1
