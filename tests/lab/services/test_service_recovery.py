@@ -4,6 +4,7 @@ import json
 import os
 import resource
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -226,6 +227,29 @@ def test_a_rolling_upgrade_keeps_connections_to_services_and_the_owner_of_a_vip(
         wait_for_all_backends()
         assert {lan.holder(EXTERNAL_IP, host) for host in HOSTS} == {owner}
         assert EXTERNAL_IP not in net.inside(owner, "ip", "address")
+
+
+@pytest.mark.compat
+def test_a_vip_has_one_owner_while_routers_with_and_without_handovers_mix(tmp_path: Path) -> None:
+    def wait_for_one_owner() -> None:
+        net.until(
+            lambda: {lan.holder(EXTERNAL_IP, host) for host in HOSTS},
+            lambda owners: len(owners) == 1 and "" not in owners,
+            "the hosts do not agree on one owner",
+            60,
+        )
+        net.until(partial(ask, lan, EXTERNAL_IP), lambda seen: len(seen) == len(HOSTS), "a backend is not used", 60)
+
+    with released_network(weave_release("8397dc9", tmp_path)) as lan:
+        net = lan.net
+        net.weave("h1", *ADD_SERVICE)
+        wait_for_one_owner()
+        with lan.judging(EXTERNAL_IP):
+            for host in HOSTS:
+                net.lab.kill(host, signal.SIGTERM)
+                net.lab.start(host)
+                net.connected(*HOSTS, deadline_s=60)
+                wait_for_one_owner()
 
 
 @pytest.mark.compat

@@ -91,9 +91,9 @@ def has_changed(listener: socket.socket) -> bool:
 def is_change(notification: KernelReply) -> bool:
     """Return whether a netlink notification requires a VIP resync. Lease renewals and unrelated routes do not."""
     if notification.kind in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
-        family, _, _, _, _, protocol, *_ = read_header(messages.ROUTE, notification.body)
-        if family == nl.AF_INET6 and protocol in CONFIGURED_PROTOCOLS:  # it may be an on-link route
-            return True
+        family, _, _, _, table, protocol, *_ = read_header(messages.ROUTE, notification.body)
+        if family == nl.AF_INET6 and table == nl.RT_TABLE_MAIN and protocol in CONFIGURED_PROTOCOLS:
+            return True  # it may be an on-link route
         return notification.kind == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
     if notification.kind == nl.RTM_NEWRULE:
         rule = policy_routing.read_rule(notification.body)
@@ -206,8 +206,7 @@ def remove_others(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: int, 
 def sync_rules(netlink: Netlink, owned: Collection[IPAddress], ranges: Collection[IPNetwork], bridge: int) -> None:
     """Route packets to the owned VIPs and to the containers by the main table, if the host has ip rules of its own."""
     for version in _versions():
-        bodies = netlink.dump(policy_routing.dump_rules(version), "list ip rules")
-        rules = [policy_routing.read_rule(body) for body in bodies]
+        rules = _read_rules(netlink, version)
         present = {(rule.priority, rule.destination) for rule in rules if rule.is_weave and rule.destination}
         foreign = [
             rule.priority
@@ -221,6 +220,15 @@ def sync_rules(netlink: Netlink, owned: Collection[IPAddress], ranges: Collectio
         netlink.run([policy_routing.add_main_rule(*rule) for rule in desired - present], "add an ip rule for a VIP")
         if present - desired and all(device == bridge for device in routed_vips(netlink).values()):
             _delete(netlink, [policy_routing.delete_main_rule(*rule) for rule in present - desired])
+
+
+def _read_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:
+    try:
+        return [*map(policy_routing.read_rule, netlink.dump(policy_routing.dump_rules(version), "list ip rules"))]
+    except NetlinkFailure as exc:
+        if exc.code not in (errno.EOPNOTSUPP, errno.EAFNOSUPPORT):  # a kernel without policy routing
+            raise
+        return []
 
 
 def remove_kept_vips() -> None:
