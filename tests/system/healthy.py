@@ -18,6 +18,7 @@ from tempfile import TemporaryDirectory
 from tests.lab.dockerd import Dockerd
 from tests.lab.policy import controllers, from_app, policy
 from tests.lab.world import SECRET, World, world
+from weave.lab.names import namespace, underlay_address
 from weave.lab.probes import background
 
 PORT = 5432
@@ -72,6 +73,56 @@ def _crowd(net: World, stack: ExitStack) -> None:
             net.attach(host, stack.enter_context(net.box(host, f"c{number}")))
 
 
+def _spare_nic(net: World, _: ExitStack) -> None:
+    """Plug a second NIC of h2, without an address, into the LAN."""
+    host = namespace(net.lab.name, "h2")
+    switch = f"{host.removesuffix('h2')}net"
+    net.inside(
+        "h2",
+        "sh",
+        "-ec",
+        f"ip -n {switch} link add spare master br0 up type veth peer name eth1 netns {host}; ip link set eth1 up",
+    )
+
+
+def _ipv6_only_gateway(net: World, stack: ExitStack) -> None:
+    _expose(net, stack)
+    for host in HOSTS:
+        net.inside(host, "sysctl", "-w", "net.ipv4.ip_forward=0")
+
+
+def _add_service(net: World, stack: ExitStack, *args: str) -> None:
+    _expose(net, stack)
+    net.weave("h1", "service", "add", "shop", *args, "--of=db")
+    for host in HOSTS:
+        net.wait(
+            host,
+            lambda report: [row["State"] for service in report["Services"] for row in service["Backends"]] == ["up"],
+            "has no backend",
+        )
+
+
+def _port_range(net: World, stack: ExitStack) -> None:
+    """Add a service with a range whose ports are closed, as those of a media server are between calls."""
+    _add_service(net, stack, str(PORT), "4990-5010/udp")
+
+
+def _kube_proxy(net: World, stack: ExitStack) -> None:
+    """Add a VIP, and DNAT each host's own connections to the VIP, as kube-proxy does."""
+    vip = underlay_address(50)
+    _add_service(net, stack, str(PORT), f"--external-ip={vip}")
+    [backend] = net.report("h1")["Services"][0]["Backends"]
+    for host in HOSTS:
+        net.wait(host, lambda report: any(row["Holder"] for row in report["Outside"]), "knows no owner of the VIP")
+        net.inside(
+            host,
+            "sh",
+            "-ec",
+            f"iptables -t nat -A OUTPUT -d {vip} -j DNAT --to-destination {backend['Address']}; "
+            "iptables -t nat -A POSTROUTING -m conntrack --ctstate DNAT -m addrtype --src-type LOCAL -j MASQUERADE",
+        )
+
+
 KINDS: Mapping[str, Kind] = {
     "plain": Kind(),
     "password": Kind(SECRET),
@@ -80,6 +131,10 @@ KINDS: Mapping[str, Kind] = {
     "dual-stack": Kind(("--ipalloc-range=10.32.0.0/12,fd00:32::/64",)),
     "one-port": Kind(),
     "exposed": Kind(prepare=_expose),
+    "ipv6-gateway": Kind(("--ipalloc-range=fd00:32::/64",), _ipv6_only_gateway),
+    "spare-nic": Kind(prepare=_spare_nic),
+    "port-range": Kind(prepare=_port_range),
+    "kube-proxy": Kind(prepare=_kube_proxy),
     "rmpeer": Kind(prepare=_leave, hosts=3),
     "docker": Kind(prepare=_beside_docker),
     "crowd": Kind(prepare=_crowd),
@@ -100,7 +155,9 @@ def healthy(name: str) -> Iterator[World]:
             net = stack.enter_context(world(f"ok-{name}", kind.hosts, kind.options))
         for host, container in zip(HOSTS, ("web", "db"), strict=True):
             net.container(host, container, "--label", f"app={container}")
-        stack.enter_context(background(net.lab, "db", sys.executable, "-c", SERVE_6 if name == "ipv6" else SERVE))
+        stack.enter_context(
+            background(net.lab, "db", sys.executable, "-c", SERVE_6 if name.startswith("ipv6") else SERVE)
+        )
         if name == "one-port":
             opened = {**from_app("web"), "ports": [{"protocol": "TCP", "port": PORT}]}
             running.set(policy("db-for-web", "db", ingress=[opened]))

@@ -645,6 +645,20 @@ HIGH_LATENCY = FindingType(
     remedy="check for a congested network or an overloaded host",
     evidence="none of {small_replies} round trips was faster",
 )
+PROXY_ARP = FindingType(
+    "proxy-arp",
+    "underlay",
+    WARNING,
+    "the machine with the MAC {mac} answers ARP for all addresses (proxy ARP), also for {peer} at {address}",
+    remedy="unless that machine forwards the packets, disable its proxy_arp, and check why {peer} does not answer ARP",
+)
+VIP_OWNER_NO_DEFAULT_ROUTE = FindingType(
+    "vip-owner-no-default-route",
+    "route",
+    WARNING,
+    "{owner} owns the VIP {address} but has no default route, so it cannot reply to clients beyond the LAN",
+    remedy="add the default route that {peer} has",
+)
 
 # -- IP allocation -----------------------------------------------------------------------------------------------------
 
@@ -734,6 +748,13 @@ FIREWALL_NOT_CHECKED = FindingType(
     "firewall-not-checked", "firewall", WARNING, "the firewall rules could not be read, so they were not checked"
 )
 FIREWALL_OK = FindingType("firewall-ok", "firewall", "ok", "no rule in {source} or on this host drops the packet")
+CONNECTION_LIMIT = FindingType(
+    "connection-limit",
+    "limit",
+    WARNING,
+    "the probes may have tripped a rate limit for new connections: {cause}",
+    remedy="wait until the limit has expired, then test with a real client",
+)
 
 # -- DNS ---------------------------------------------------------------------------------------------------------------
 
@@ -852,6 +873,14 @@ DNS_WRONG_ANSWER = FindingType(
     remedy="remove the conflicting record, or use the fully qualified name",
 )
 DNS_OK = FindingType("dns-ok", "names", "ok", "{container} resolves {name} to {addresses} via {server}")
+DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
+    "domain-rules-untrusted-dns",
+    "policy",
+    WARNING,
+    "{container} has domain name rules, but queries the nameserver {server} instead of weave DNS, so those "
+    "rules allow nothing",
+    remedy="start the container with the options that `weave dns-args` prints",
+)
 
 # -- Settings on a path ------------------------------------------------------------------------------------------------
 
@@ -1109,6 +1138,13 @@ POLICY_DENIES_CONNECTION = FindingType("policy-denies-connection", "policy", BRO
 POLICY_ALLOWS_CONNECTION = FindingType(
     "policy-allows-connection", "policy", "ok", "{port} is allowed; `weave policy trace` shows why"
 )
+NPC_TIMED_OUT = FindingType(
+    "npc-timed-out",
+    "policy",
+    WARNING,
+    "network policy was not checked, because weave-npc did not respond in time",
+    remedy="try again; if the timeout repeats, check the load of this host and the log of weave-npc",
+)
 
 # -- Probes ------------------------------------------------------------------------------------------------------------
 
@@ -1351,6 +1387,42 @@ PINGS_LOST = FindingType(
     remedy="check for a firewall rule that limits ICMP, and for loss in `weave status links`",
     evidence="{evidence}",
 )
+PORTS_NOT_LISTED = FindingType(
+    "ports-not-listed",
+    "probe",
+    WARNING,
+    "the ports of {destination} were not tested, because the router of {host} did not list them in time",
+    remedy="specify a port",
+)
+MTU_BLACK_HOLE = FindingType(
+    "mtu-black-hole",
+    "quality",
+    BROKEN,
+    "large packets from {target} are lost, but small packets pass: the path MTU is too small, and no ICMP "
+    "error reports it",
+    remedy="raise the MTU of the path, clamp the TCP MSS on its gateway, or attach the container with a smaller "
+    "--mtu. If downloads work, the server only filters large pings",
+    evidence="{evidence}",
+)
+REDIRECTED_BY_HOST = FindingType(
+    "redirected-by-host",
+    "packets",
+    BROKEN,
+    "{flow}: a NAT rule on {host} redirects the connections to its own port {port}, so they do not reach {destination}",
+    remedy="restrict the REDIRECT or DNAT rule to an interface or a destination. To list the rules, run",
+    command="iptables-save -t nat; nft list ruleset",
+)
+DNAT_BY_HOST = FindingType(
+    "dnat-by-host",
+    "packets",
+    WARNING,
+    "{flow}: a DNAT rule on {host} sends the connections to {target} port {port} instead of {destination}",
+    remedy="if that is not intended, correct the rule. To list the rules, run",
+    command="iptables-save -t nat; nft list ruleset",
+)
+SEGMENTS_CLAMPED = FindingType(
+    "segments-clamped", "size", "ok", "{flow}: the MSS is clamped, and segments with {size} bytes pass"
+)
 
 # -- Services, VIPs and egress IPs -------------------------------------------------------------------------------------
 
@@ -1484,6 +1556,14 @@ VIP_OWNERLESS = FindingType(
     BROKEN,
     "no host owns the VIP {address} ({reasons})",
     remedy="remove that cause, or choose another address",
+)
+RETURN_ROUTE_BYPASSES_WEAVE = FindingType(
+    "return-route-bypasses-weave",
+    "route",
+    BROKEN,
+    "{backend} routes its replies to {client} via another interface than weave's, so the VIP's owner cannot "
+    "translate them",
+    remedy="remove the conflicting route in {backend}",
 )
 
 # -- Clusters and container networks -----------------------------------------------------------------------------------

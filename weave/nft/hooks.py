@@ -227,6 +227,8 @@ INBOUND_REPLY = 0x10000000
 netavark and the CNI plugin portmap set on requests to published ports."""
 LAN_PROBE = 0x20000000
 """Packet mark of the probes that `weave check` sends as an external client. The sending host does not DNAT them."""
+PROBE_TTLS = range(196, 200)
+"""The TTLs of the probes of `weave check`, which start at the highest. A mark would not survive a veth or a tunnel."""
 HTTP_PROXY = "weave-http"
 """The bridge port of the proxy for HTTP rules."""
 HTTP_PROXY_GROUP = 6785

@@ -389,6 +389,7 @@ def _kernel(controller: Controller, request: Request) -> object:
         raise ValueError(f"port must be 0 to {MAX_PORT}")
     protocol = Protocol(query["proto"].upper()) if query.get("proto") else None
     result: dict[str, object] = {"intact": controller.enforcer.is_intact()}
+    result["domain_rules"] = rules is not None and str(source) in rules.resolving.get(source.version, ())
     for direction, end in ((Direction.EGRESS, source), (Direction.INGRESS, destination)):
         if rules is None:
             result[direction.value] = None

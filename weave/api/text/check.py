@@ -3,7 +3,7 @@
 `weave.cli.diagnosis.check_page` renders the result for terminals.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from weave.api.check import LABELS, CheckReport, FindingReport, HopReport, PathReport
 from weave.api.trace import BROKEN, endpoint_text
@@ -26,10 +26,11 @@ def finding_line(finding: FindingReport) -> str:
     return f"{LABELS[finding['State']]} {finding['Subject']}{where}: {finding['Text']}{seen}"
 
 
-def probe_lines(path: PathReport) -> Iterable[str]:
+def probe_lines(path: PathReport, quoted: Collection[str] = ()) -> Iterable[str]:
     """Yield a heading, then one line for each probed protocol and port.
 
-    If probes were lost, also yield the number of packets seen at each interface on the path.
+    If probes were lost, also yield the number of packets seen at each interface on the path. The results in `quoted`
+    are not repeated, because a finding has shown them.
     """
     yield f"tried: {endpoint_text(path['Trace']['From'])} -> {endpoint_text(path['Trace']['To'])}"
     shown: Sequence[HopReport] = ()
@@ -41,7 +42,8 @@ def probe_lines(path: PathReport) -> Iterable[str]:
         if is_lossy and shown == packets["Hops"] != []:
             yield f"  {packets['Flow']}: lost at the same place"
             continue
-        yield f"  {packets['Verdict'].get('Cause', packets['Verdict']['Text'])}"
+        result = packets["Verdict"].get("Cause", packets["Verdict"]["Text"])
+        yield f"  {packets['Flow']}: see above" if result in quoted else f"  {result}"
         if is_lossy:
             shown = packets["Hops"]
             yield from _hops(shown) if shown else ()

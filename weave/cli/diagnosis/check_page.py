@@ -1,53 +1,52 @@
-"""Format the result of `weave check` for a terminal: the verdict, each fix with its host, and the evidence. No I/O.
+"""Format the result of `weave check` for a terminal, as a compiler formats errors. No I/O.
 
-    BROKEN  web does not reach db: ethwe is down in db
-      on h2:  nsenter --net=/run/netns/db ip link set ethwe up
-      seen:   3 of 3 packets arrived at h2, none at db
+    BROKEN[interface-down] web does not reach db (10.40.0.1)
+      cause:     ethwe is down in db
+      evidence:  tcp/80: the packets were lost on h2, between the tunnel and the veth of db
+      on h2:     nsenter --net=/run/netns/db ip link set ethwe up
 
 If the output is not a terminal, each finding is one line (`weave.api.text.check`).
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterator
 
 from weave.api.check import LABELS, CheckReport, FindingReport
 from weave.api.text.check import probe_lines
-from weave.api.trace import WARNING
+from weave.api.trace import BROKEN, WARNING
 from weave.cli.tables import Screen
 
-COLOURS = {"broken": "bad", WARNING: "warning", "repaired": "ok", "note": "ok", "ok": "ok"}
+COLOURS = {BROKEN: "bad", WARNING: "warning", "repaired": "ok", "note": "ok", "ok": "ok"}
 
 
 def render_page(report: CheckReport, screen: Screen) -> str:
     """Format the result of `weave check` for a terminal."""
-    verdict, findings = report["Verdict"], report["Findings"]
-    lines: list[str] = []
-    headline = ""
-    if verdict["State"] != "broken":
+    verdict = report["Verdict"]
+    findings = report["Findings"]
+    blocks: list[list[str]] = []
+    if verdict["State"] != BROKEN:
         label = "ok" if verdict["State"] == "ok" else LABELS[WARNING]
-        lines += _labelled(label, verdict["State"], verdict["Text"], screen)
-    elif report["Paths"] and findings:
-        headline = f"{verdict['Text']}: "
-    for item in findings:
-        lines += finding_lines(item, screen, headline)
-        headline = ""
-    for path in report["Paths"]:
-        lines += ["", *(screen.paint(text, "faint") for text in probe_lines(path))]
-    return "".join(f"{line}\n" for line in lines)
+        blocks.append([f"{screen.paint(label, COLOURS[verdict['State']])} {verdict['Text']}"])
+    for finding in findings:
+        headline = verdict["Text"] if report["Paths"] and not blocks else ""
+        blocks.append([*finding_lines(finding, screen, headline)])
+    quoted = {text for finding in findings for text in (finding["Cause"], finding["Seen"])}
+    blocks += [[screen.paint(line, "faint") for line in probe_lines(path, quoted)] for path in report["Paths"]]
+    return "\n".join("".join(f"{line}\n" for line in block) for block in blocks)
 
 
-def finding_lines(item: FindingReport, screen: Screen, headline: str = "") -> Iterable[str]:
-    """Yield the lines of one finding. The fix command gets an unwrapped line, so that users can copy it."""
-    yield from _labelled(LABELS[item["State"]], item["State"], f"{headline}{item['Cause']}", screen)
-    place = f"on {item['Host']}:" if item["Host"] else "run:"
-    rows = [("do:" if item["Command"] else place, item["Remedy"]), (place, item["Command"]), ("seen:", item["Seen"])]
-    width = max(len(place), len("seen:"))
-    for name, text in rows:
-        if text and text is item["Command"]:
-            yield f"  {name:<{width}}  {text}"
-        elif text:
+def finding_lines(finding: FindingReport, screen: Screen, headline: str = "") -> Iterator[str]:
+    """Yield the lines of one finding. The command is not wrapped, so that users can copy it."""
+    host = finding["Host"]
+    command = finding["Command"]
+    label = screen.paint(f"{LABELS[finding['State']]}[{finding['Code']}]", COLOURS[finding["State"]])
+    subject = f"{finding['Subject']} on {host}" if host else finding["Subject"]
+    yield f"{label} {headline or subject}"
+    run = f"on {host}:" if host else "run:"
+    fix = f"fix on {host}:" if headline and host and not command else "fix:"
+    width = max(len(name) for name in ("evidence:", fix, run if command else ""))
+    remedy = finding["Remedy"].replace(f"`{command}`", "the command below") if command else finding["Remedy"]
+    for name, text in (("cause:", finding["Cause"]), ("evidence:", finding["Seen"]), (fix, remedy)):
+        if text:
             yield from screen.paragraph(f"  {name:<{width}}  {text}", " " * (width + 4))
-
-
-def _labelled(label: str, state: str, text: str, screen: Screen) -> list[str]:
-    first, *others = screen.paragraph(f"{label:<6}  {text}", " " * 8)
-    return [screen.paint(label, COLOURS[state]) + first[len(label) :], *others]
+    if command:
+        yield f"  {run:<{width}}  {command}"

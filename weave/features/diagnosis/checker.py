@@ -4,7 +4,8 @@ A request to another router names its operation in the key "o":
 
     operation  message   keys
     host       request   "v": 2 to ask for structured findings
-               response  "g": structured findings, or "f": findings as text; "i": settings (see `trace.messages`)
+               response  "g": structured findings, or "f": findings as text; "i", "m", "r": settings
+                         (see `trace.messages`)
     alive      response  none; the response proves that the router is responsive
 
 For the operations path, ports, lan, watch, count and bundle, see `path_check`, `lan_check`, `prober` and `bundles`.
@@ -18,10 +19,12 @@ from typing import NamedTuple
 import trio
 
 from weave.addresses import is_address
+from weave.api import codes
 from weave.api.check import CheckReport, FindingReport, PathReport, as_finding, conclude
 from weave.api.errors import NotFound
 from weave.api.flows import FlowQuery, FlowReport
-from weave.api.report import Report
+from weave.api.legacy_text import link_codes
+from weave.api.report import LinkCode, Report
 from weave.api.trace import BROKEN, DIRECTIONS
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
@@ -42,12 +45,17 @@ from weave.features.diagnosis.facts import ArpReplies, SharedSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.network import denials, outdated, overview, unique_names, unresponsive_router
-from weave.features.diagnosis.findings.underlay import mismatch_findings, neighbour_findings
+from weave.features.diagnosis.findings.underlay import (
+    default_route_findings,
+    mismatch_findings,
+    neighbour_findings,
+    proxy_arp_findings,
+)
 from weave.features.diagnosis.findings.verdict import merge_findings, without_unused_suspects
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.lan_check import LanPathChecker
 from weave.features.diagnosis.link_quality import is_changing
-from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, PathChecker, used_ports
+from weave.features.diagnosis.path_check import MAX_PROBES, MAX_SERVICES, PathChecker, service_flows, used_ports
 from weave.features.diagnosis.prober import Captures, Prober
 from weave.features.diagnosis.trace.endpoints import (
     LAN,
@@ -218,8 +226,13 @@ class Checker:
         Set `is_fallback` if clients that are refused at `dst` can fall back to an IPv4 address of the same name.
         """
         server = dst.server
-        ports = [Flow(protocol, port, is_explicit_port=True) for protocol, port in server.ports] if server else []
-        listening_flows = [flow] if flow.is_explicit_port or not flow.port else ports or await self._services(src, dst)
+        listening_flows: list[Flow] | None = [flow]
+        if flow.port and not flow.is_explicit_port:
+            listening_flows = (server and service_flows(server)) or await self._services(src, dst)
+        untested = []
+        if listening_flows is None:
+            listening_flows = []
+            untested = [codes.PORTS_NOT_LISTED.step(destination=dst.display_name, host=dst.host)]
         listening_flows = [
             replace(item, is_explicit_port=item.is_explicit_port and not is_fallback) for item in listening_flows
         ]
@@ -228,10 +241,15 @@ class Checker:
             for item in listening_flows or [flow]
         ]
         if src.record is None:
-            return [await self._lan.check(src, dst, flows)]
-        if server is None:
-            return [await self._paths.check(src, dst, flows if not flow.port else [*flows, PING], listening_flows)]
-        path = await self._paths.check(src, dst, flows, listening_flows)
+            path = await self._lan.check(src, dst, flows)
+        else:
+            path = await self._paths.check(
+                src, dst, [*flows, PING] if flow.port and server is None else flows, listening_flows
+            )
+        path["Names"] += untested if passes(path) else []
+        if src.record is None or server is None:
+            return [path]
+
         path["Names"] += [] if flow.is_explicit_port else server.untested_ports()
         is_working = all(map(is_answered, path["Packets"]))
         if path["Trace"][DIRECTIONS][0]["Steps"] or (is_working and (server.is_pinned or not is_thorough)):
@@ -301,10 +319,13 @@ class Checker:
         causes = [as_finding(item, BROKEN, host) for item in steps]
         return conclude(causes, hosts=[host], unresponsive=(), summary="")
 
-    async def _services(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Flow]:
-        """Return the ports to probe: the listening ports of `dst`, or else its TCP ports that `src` has used."""
+    async def _services(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Flow] | None:
+        """Return the ports to probe: the listening ports of `dst`, or else its TCP ports that `src` has used.
+
+        Return None if the router of `dst` does not list the ports.
+        """
         listening_flows = await self._paths.listening(dst)
-        if dst.record is not None and listening_flows:
+        if listening_flows is None or listening_flows:
             return listening_flows
         with trio.move_on_after(FLOWS_S):
             return used_ports(await self._flows(FlowQuery(source=str(src.address), destination=str(dst.address))))
@@ -340,15 +361,18 @@ class Checker:
             )
         unresponsive, responses = sorted(missing), dict(sorted(responses.items()))
         remote_settings = {name: response.settings for name, response in responses.items()}
+        all_settings = {**settings, **remote_settings}
+        missing_hosts = [*unresponsive, *unreachable_hosts(report)]
+        degraded = [link["NickName"] for link in report["Links"] if LinkCode.VXLAN_FAILED in link_codes(link)]
         found = [
             *local,
             *(
                 item for response in responses.values() for item in response.findings if item["State"] != "repaired"
             ),  # older routers report their repairs
             *mismatch_findings(host, settings[host], remote_settings),
-            *neighbour_findings(
-                host, arp_replies, {**settings, **remote_settings}, [*unresponsive, *unreachable_hosts(report)]
-            ),
+            *neighbour_findings(host, arp_replies, all_settings, missing_hosts),
+            *proxy_arp_findings(host, arp_replies, all_settings, [*missing_hosts, *degraded]),
+            *default_route_findings(report["Outside"], all_settings),
             *(unresponsive_router(name, host) for name in unresponsive),
             *(outdated(name) for name in old),
         ]
@@ -371,7 +395,7 @@ class Checker:
                 nursery.start_soon(extend_deadline)
                 body = await self.calls.call(peer, {"o": "host", "v": STRUCTURED})
             nursery.cancel_scope.cancel()
-        return HostResponse(decode_findings(body, host), decode_settings(body.get("i")))
+        return HostResponse(decode_findings(body, host), decode_settings(body))
 
     async def _host_response(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
@@ -380,7 +404,7 @@ class Checker:
         structured = request.get("v") == STRUCTURED
         return {
             **encode_findings(found if structured else without_unused_suspects(found), structured=structured),
-            "i": encode_settings(await self._host_checker.settings(report)),
+            **encode_settings(await self._host_checker.settings(report)),
         }
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:

@@ -54,9 +54,12 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
         for path in paths
         if not passes(path)
     ]
+    hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
+    if limits := _tripped_limits(paths, findings):
+        summary = f"{source} may reach {_destination_name(paths[0])}"
+        return conclude(limits, hosts=hosts, unresponsive=(), summary=summary, paths=paths)
     if lost and all(item["State"] != BROKEN for item in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(source_host))
-    hosts = sorted({direction["NickName"] for path in paths for direction in path["Trace"][DIRECTIONS]})
     is_certain = any(item["Verdict"]["State"] == "ok" for item in _deciding_probes(paths[0])) and (
         paths[0]["Trace"]["From"]["Peer"] or all(item["Subject"] != "router" for item in findings)
     )
@@ -66,6 +69,22 @@ def path_report(paths: Sequence[PathReport]) -> CheckReport:
     if report["Verdict"]["State"] == BROKEN:
         report["Verdict"]["Text"] = summary if lost else f"{summary}, with {report['Verdict']['Text']}"
     return report
+
+
+def _tripped_limits(paths: Sequence[PathReport], findings: Sequence[FindingReport]) -> list[FindingReport]:
+    """Return the limits on new connections that can explain all errors. Probes that trip a limit prove nothing."""
+    errors = [finding for finding in findings if finding["State"] == BROKEN]
+    if not errors or not all(
+        error["Subject"] == PACKETS or has_code(error, codes.LARGE_SEGMENTS_LOST) for error in errors
+    ):
+        return []
+    return merge_findings(
+        as_finding(step, WARNING, direction["NickName"])
+        for path in paths
+        for direction in path["Trace"][DIRECTIONS]
+        for step in direction["Steps"]
+        if codes.CONNECTION_LIMIT.matches(step)
+    )
 
 
 def compare_ping_with_ports(path: PathReport) -> list[StepReport]:
@@ -83,6 +102,18 @@ def compare_ping_with_ports(path: PathReport) -> list[StepReport]:
     flows, target = ", ".join(item["Flow"] for item in ports), path["Trace"]["To"]["Word"]
     if not sizes and any(item["Flow"] == "icmp" and not item["Answered"] for item in path["Packets"]):
         return [*steps, codes.LARGE_PACKETS_NOT_TESTED.step(flows=flows, target=target)]
+    if any(map(codes.LARGE_PINGS_LOST.matches, steps)):
+        if any(map(codes.SEGMENTS_CLAMPED.matches, steps)):  # TCP sends no packet of that size
+            return [step for step in steps if not codes.LARGE_PINGS_LOST.matches(step)]
+        if not path["Trace"]["To"]["Peer"]:  # TCP probes test only the outbound direction
+            return [
+                codes.MTU_BLACK_HOLE.step(target=target, evidence=item.get("Seen", ""))
+                if codes.LARGE_PINGS_LOST.matches(item)
+                else item
+                for item in steps
+            ]
+        if not sizes:  # no TCP segment contradicts the pings
+            return steps
     return [
         codes.PINGS_LOST.step(flows=flows, target=target, evidence=item.get("Seen", ""))
         if (item["Step"], item["State"]) == (QUALITY, BROKEN) and all(map(is_answered, ports))

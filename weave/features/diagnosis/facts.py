@@ -189,6 +189,8 @@ class ArpReplies:
 
     address: IPAddress
     macs: tuple[str, ...]
+    proxies: tuple[str, ...] = ()
+    """The MACs on the same LAN that answer ARP requests for an address that no machine has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,3 +253,7 @@ class SharedSettings:
     """The domain of weave DNS; empty if DNS is disabled."""
     macs: tuple[str, ...] = ()
     """The MACs of the underlay interfaces."""
+    nic_macs: tuple[str, ...] = ()
+    """The MACs of all NICs. Linux answers ARP for a local address on each of them, even on one without an address."""
+    default_routes: frozenset[int] | None = None
+    """The IP versions for which the host has a default route; None if its router is too old to report them."""

@@ -23,7 +23,7 @@ from weave.features.diagnosis.findings.underlay import loss_cause_findings
 from weave.features.diagnosis.gather import frames, kernel
 from weave.features.diagnosis.gather.names import probe_upstream
 from weave.features.diagnosis.gather.process import disk, find_process, process
-from weave.features.diagnosis.gather.underlay import arp_scan, loss_causes, underlay_macs
+from weave.features.diagnosis.gather.underlay import arp_scan, loss_causes, nic_macs, underlay_macs
 from weave.features.diagnosis.link_quality import LinkMeter
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.policy import PolicyController
@@ -111,20 +111,23 @@ class HostChecker:
     async def neighbours(self, report: Report) -> Mapping[str, ArpReplies]:
         """Return the MACs that answer ARP for the address of each host, including this host, by host name."""
         hosts = {name: address for address, name in underlay_addresses(report).items() if name}
-        return await trio.to_thread.run_sync(arp_scan, hosts, report["Router"]["NickName"])
+        return await trio.to_thread.run_sync(arp_scan, hosts, report["Router"]["NickName"], EXTERNAL[4])
 
     async def settings(self, report: Report) -> SharedSettings:
         """Return the settings that must match those of other hosts."""
         settings = self._settings
         macs = await trio.to_thread.run_sync(underlay_macs, list(underlay_addresses(report)))
-        return SharedSettings(settings.vxlan_port, "" if settings.no_dns else settings.dns_domain, macs)
+        spare_macs = await trio.to_thread.run_sync(nic_macs)
+        defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.route(address).device)
+        domain = "" if settings.no_dns else settings.dns_domain
+        return SharedSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
 
     async def _check_host(self, report: Report, host: str) -> list[FindingReport]:
         found = await self._evaluate(report)
         if any(item["Subject"] == REPAIRABLE for item in found):
             await self._reader.repair()
             found = await self._evaluate(report)
-        unmatched: list[FindingReport] = [{**warning, "Host": host} for warning in await self._policy.unmatched()]
+        unmatched: list[FindingReport] = [{**warning, "Host": host} for warning in await self._policy.findings()]
         return [*found, *unmatched]
 
     async def _evaluate(self, report: Report) -> list[FindingReport]:

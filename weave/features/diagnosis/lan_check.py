@@ -35,7 +35,7 @@ from weave.wire import Plain, WireError
 MAX_SENDERS = 3
 MAX_TRACED = 4
 """The number of backends that are traced."""
-BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "service", "router"})
+BACKEND_STEPS = frozenset({"container", "admission", "policy", "firewall", "limit", "service", "router"})
 """The trace steps that apply to a backend, whichever host forwards the connection."""
 ROUTED_DROPS = (codes.FIREWALL_DROPS_ROUTED, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_NOTRACK)
 """The firewall rules that affect a connection only on the host at which it enters the weave network."""
@@ -167,6 +167,8 @@ class LanPathChecker:
                 else replace(flow, container=backends[0].address if server and backends else None, frontend=frontend),
             )
             steps = [item for item in found["Steps"] if item["Step"] in (HOST_STEPS if is_owner else BACKEND_STEPS)]
+            if server and not is_owner and endpoint.address not in server.masqueraded:
+                steps += return_route_steps(found["Steps"], endpoint.display_name, source.address)
             is_entry = server and endpoint.host == ingress.host  # other hosts may only bridge the connection
             return {
                 **found,
@@ -210,13 +212,20 @@ class LanPathChecker:
         return {}
 
 
+def return_route_steps(steps: Sequence[StepReport], backend: str, client: IPAddress) -> list[StepReport]:
+    """Return a failed step if a backend that sees its clients' addresses does not route its replies through weave."""
+    if any(map(codes.ROUTE_OUTSIDE_WEAVE.matches, steps)):
+        return [codes.RETURN_ROUTE_BYPASSES_WEAVE.step(backend=backend, client=client)]
+    return [result for result in steps if (result["Step"], result["State"]) == ("route", BROKEN)]
+
+
 def blocks(trace: TraceReport) -> Blocks:
     """Return the policy denials, firewall rules and routes that may block a packet."""
     return {
         (direction["NickName"], item["Step"]): item
         for direction in reversed(trace[DIRECTIONS])
         for item in direction["Steps"]
-        if (item["Step"] in HOST_STEPS and item["State"] != "ok") or codes.POLICY_DENIES.matches(item)
+        if (item["Step"] in (*HOST_STEPS, "route") and item["State"] != "ok") or codes.POLICY_DENIES.matches(item)
     }
 
 

@@ -21,6 +21,7 @@ from weave.api.flows import FlowReport
 from weave.api.legacy_text import router_warnings
 from weave.api.report import Report
 from weave.api.trace import BROKEN, DIRECTIONS, WARNING, StepReport, TraceReport
+from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
@@ -134,8 +135,8 @@ class PathChecker:
         path["Packets"].sort(key=lambda row: row["Flow"] != display_name)
         return {**path, "Trace": traces[display_name]}
 
-    async def listening(self, endpoint: TraceEndpoint) -> list[Flow]:
-        """Return an endpoint's listening TCP ports, sorted. If there are none, return its UDP ports."""
+    async def listening(self, endpoint: TraceEndpoint) -> list[Flow] | None:
+        """Return an endpoint's listening TCP ports, or else its UDP ports; None if its router does not respond."""
         if endpoint.record is None:
             return []
         request: Mapping[str, Plain] = {"o": "ports", "t": endpoint.address.packed}
@@ -143,7 +144,7 @@ class PathChecker:
             peer = PeerName(endpoint.record["Peer"])
             response = await (self.ports(request) if endpoint.is_local else self._calls.call(peer, request))
             return _services(messages.decode_ports(response.get("l")))
-        return []
+        return None
 
     async def ports(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""
@@ -281,6 +282,12 @@ def _services(ports: Sequence[tuple[str, int]]) -> list[Flow]:
     """Return a flow to probe for each open port. Skip UDP if a TCP port is open: UDP servers may ignore probes."""
     found = [Flow(protocol, port, is_explicit_port=True) for protocol, port in ports]
     return ([flow for flow in found if flow.protocol == "tcp"] or found)[:MAX_SERVICES]
+
+
+def service_flows(server: VirtualServer) -> list[Flow]:
+    """Return a flow to probe for each port of a service. A server may bind the ports of a range only on demand."""
+    ranges = {(protocol, ports[0]) for protocol, ports in server.ranges}
+    return [Flow(protocol, port, is_explicit_port=(protocol, port) not in ranges) for protocol, port in server.ports]
 
 
 def used_ports(connections: Iterable[FlowReport]) -> list[Flow]:

@@ -28,12 +28,14 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.features.diagnosis.conclusion import QUALITY, is_answered
+from weave.features.diagnosis.facts import BurstResult
 from weave.features.diagnosis.findings.host import EXTERNAL, own_addresses, underlay_addresses
 from weave.features.diagnosis.findings.packets import (
     ANSWERS,
     PROXY,
     SIZE,
     TUNNEL,
+    dnat_verdict,
     evaluate_probes,
     lan_fault,
     large_fault,
@@ -64,6 +66,8 @@ MAX_MARKS = 8
 MAX_COUNTED_HOPS = 8
 HEADERS_BYTES = 60
 """The size of an IPv6 header and a TCP header."""
+TCP_OVERHEAD = {4: 52, 6: 72}
+"""The size of the IP header and of a TCP header with timestamps, by IP version."""
 TRANSPORTS = ("tcp", "udp", "icmp")
 
 
@@ -183,21 +187,22 @@ class Prober:
         packets = _report(
             flow, (src.display_name, dst.display_name), outcomes, hops, src.host if dst.server else dst.host
         )
+        if packets["Answered"] and dst.server is None and all(hop["Place"] != PROXY for hop in hops):
+            packets["Verdict"] = _redirection(report, dst, flow, outcomes) or packets["Verdict"]
         is_ping = flow.protocol == "icmp" and flow.is_explicit_port and packets["Answered"]
         if not (is_ping or (flow.protocol == "tcp" and dst.server is None and is_answered(packets))):
             return packets, []
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
         mtu = min(filter(None, (report["Bridge"]["MTU"], remote_mtu, *map(mtus.get, hop_devices.values()))))
         if not is_ping:
-            size = min(item.mss for item in outcomes) or mtu - HEADERS_BYTES
-            passes = await self._reader.inside(src, partial(passes_large, source, dst.address, flow.port, size))
-            return packets, [] if passes is None else [
-                codes.LARGE_SEGMENTS_OK.step(flow=flow.display_name, size=size)
-                if passes
-                else {**large_fault(flow.display_name, (src.display_name, dst.display_name), size), "Step": SIZE}
-            ]
-        with closing(await self._reader.inside(src, partial(EchoBurst, [dst.address], mtu, source))) as burst:
-            quality = (await burst.measure())[dst.address]
+            mss = min(outcome.mss for outcome in outcomes)
+            return packets, await self._test_large_segments(src, dst, flow, source, mss=mss, mtu=mtu)
+        quality = await self._measure(src, dst, source, mtu)
+        if dst.record is None and not quality.large_replies:  # an ICMP error may have reported a smaller path MTU
+            path_mtu = await self._reader.inside(src, partial(kernel.path_mtu, dst.address))
+            if path_mtu < mtu:
+                mtu = path_mtu
+                quality = await self._measure(src, dst, source, mtu)
         if quality.small_replies == quality.small and not quality.large_replies:  # TCP probes test only one direction
             outcomes, hops, _ = await self._run(
                 await opened(), flow, src, watched, hop_devices, padding=mtu - HEADERS[dst.address.version]
@@ -209,6 +214,24 @@ class Prober:
             for item in quality_findings(quality, f"{src.display_name} and {dst.display_name}")
         ]
 
+    async def _test_large_segments(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, source: IPAddress | None, *, mss: int, mtu: int
+    ) -> list[StepReport]:
+        """Send full-sized TCP segments. `mss` is that of the probes' connections; 0 if they were refused."""
+        size = mss or mtu - HEADERS_BYTES
+        passes = await self._reader.inside(src, partial(passes_large, source, dst.address, flow.port, size))
+        if passes is None:
+            return []
+        if not passes:
+            return [{**large_fault(flow.display_name, (src.display_name, dst.display_name), size), "Step": SIZE}]
+        if 0 < mss < mtu - TCP_OVERHEAD[dst.address.version]:
+            return [codes.SEGMENTS_CLAMPED.step(flow=flow.display_name, size=size)]
+        return [codes.LARGE_SEGMENTS_OK.step(flow=flow.display_name, size=size)]
+
+    async def _measure(self, src: TraceEndpoint, dst: TraceEndpoint, source: IPAddress | None, mtu: int) -> BurstResult:
+        with closing(await self._reader.inside(src, partial(EchoBurst, [dst.address], mtu, source))) as burst:
+            return (await burst.measure())[dst.address]
+
     async def _bypasses_bridge(self, src: TraceEndpoint, dst: TraceEndpoint) -> bool:
         """Return whether packets from `src` to a service or external address `dst` might skip `src`'s bridge port."""
         if dst.server is not None:
@@ -219,15 +242,16 @@ class Prober:
     async def probe_from_lan(
         self, report: Report, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
     ) -> tuple[PacketsReport, IPAddress] | None:
-        """Probe as an external client. Return the result and the source address; None if no route is suitable.
+        """Probe as an external client. Return the result and the source address; None if this host cannot play one.
 
+        It cannot if it has no suitable route, or if it takes the probes itself, as kube-proxy does by DNAT or IPVS.
         If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
         """
         route, host = kernel.route(dst.address), report["Router"]["NickName"]
         is_overlay = route.device == report["Bridge"]["Name"]
         if is_overlay:
             route = kernel.route(EXTERNAL[dst.address.version])
-        if route.source is None or (ingress.is_host and route.gateway and not is_overlay):
+        if route.source is None or route.device == "lo" or (ingress.is_host and route.gateway and not is_overlay):
             return None
         if flow.resolves:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
             await trio.to_thread.run_sync(run, "ip", "neighbour", "flush", "to", str(dst.address))
@@ -242,6 +266,8 @@ class Prober:
             {"the LAN": ""},
             is_reply_filtered=is_overlay,
         )
+        if _dnat_target(outcomes) is not None:
+            return None
         hops = [{**hops[0], "Host": host}, *hops[1:][-1:]]
         packets = _report(flow, (host, dst.display_name), outcomes, hops, ingress.host)
         size = min(item.mss for item in outcomes)
@@ -288,7 +314,7 @@ class Prober:
         is_refused = {*counter.answers.values()} == {"refused"} and not any(item.answer for item in outcomes)
         if is_reply_filtered or (is_refused and flow.is_explicit_port):
             outcomes = [
-                item if item.answer else ProbeOutcome(counter.answers.get(mark, ""))
+                item if item.answer else replace(item, answer=counter.answers.get(mark, ""))
                 for mark, item in zip(probe.marks, outcomes, strict=True)
             ]
         remote = [] if watched is None or capture is None else await self._counted(watched, capture)
@@ -329,6 +355,20 @@ class Prober:
         return await (self._captures.respond(request) if dst.is_local else calls.call(peer, request))
 
 
+def _dnat_target(outcomes: Sequence[ProbeOutcome]) -> tuple[IPAddress, int] | None:
+    """Return the address and port to which this host has DNATed a probe; None if conntrack shows no translation."""
+    targets = (kernel.dnat_target(outcome.connection) for outcome in outcomes if outcome.connection)
+    return next(filter(None, targets), None)
+
+
+def _redirection(report: Report, dst: TraceEndpoint, flow: Flow, outcomes: Sequence[ProbeOutcome]) -> StepReport | None:
+    """Return a verdict if another machine than `dst` answered the probes, because of another program's NAT rule."""
+    is_weave_dns = report["DNS"] is not None and str(dst.address) in report["DNS"]["SharedAddresses"]
+    if is_weave_dns or (target := _dnat_target(outcomes)) is None or kernel.route(dst.address).device == "lo":
+        return None  # a host may forward its own ports
+    return dnat_verdict(report, flow.display_name, dst.display_name, *target)
+
+
 def _egress_owner(report: Report, src: TraceEndpoint) -> TraceEndpoint | None:
     """Return a trace endpoint for a container's egress IP on the host that owns the IP; None without an IP or owner."""
     rule = egress_rule(report, src)
@@ -342,7 +382,7 @@ async def _send(attempts: Sequence[Probe], padding: int) -> list[ProbeOutcome]:
     async def send(attempt: Probe) -> ProbeOutcome:
         with trio.move_on_after(TIMEOUT_S):
             return await attempt.send(padding)
-        return ProbeOutcome()
+        return ProbeOutcome(connection=attempt.connection())
 
     return await gather(send, attempts)
 

@@ -72,7 +72,8 @@ def first_fault(found: CheckReport, what: str) -> list[FindingReport]:
             "Safe": False,
         }
         return [caused_by(symptom, fault)]
-    return []
+    limits = filter(codes.CONNECTION_LIMIT.matches, found["Findings"])
+    return [caused_by(codes.PROBES_NOT_ALLOWED.finding(limit["Host"], target=what), limit) for limit in limits][:1]
 
 
 async def _answers(bridge: TraceEndpoint | None, gateway: TraceEndpoint, check: Check) -> bool:

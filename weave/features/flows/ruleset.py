@@ -4,6 +4,7 @@
         opened4, opened6              connections that a container of this host opened
         carried4, carried6            bytes of the opened connections, in both directions
         served4, served6              connections that a container of this host accepted
+        probes4, probes6              client . client port of the probes of `weave check`, which start no flow
 
 A TCP connection is counted when it is accepted (SYN and ACK), so attempts to reach a closed port do not count. A UDP
 flow is counted at its first packet. The client's host does the counting; for a client outside weave, the server's host
@@ -17,7 +18,7 @@ from typing import NamedTuple
 from weave.addresses import IPAddress, ip_address
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.set_elements import CountedElement
-from weave.nft.hooks import FLOWS, FROM_PROXY, HTTP_PROXY_GROUP, TUNNELS
+from weave.nft.hooks import FLOWS, FROM_PROXY, HTTP_PROXY_GROUP, PROBE_TTLS, TUNNELS
 from weave.nft.table import Chain, NftSet, Table, UpdateMethod, base_chain
 
 SETS = ("opened4", "opened6", "carried4", "carried6", "served4", "served6")
@@ -29,6 +30,9 @@ IDLE_TIMEOUT = "15m"
 """The idle timeout of a set element, long enough for the router to read the element first."""
 BYTES_TIMEOUT = "1d"
 """The timeout of `carried4` and `carried6`: the bytes of a long connection are counted for a day."""
+MAX_PROBES = 4096
+PROBE_TIMEOUT = "5s"
+"""How long the replies to a probe are not counted. `weave check` waits 1.5 s for a reply."""
 TCP = 6
 UDP = 17
 PROTOCOLS = {TCP: "tcp", UDP: "udp"}
@@ -36,20 +40,33 @@ PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 _ACCEPTED = f"meta l4proto {TCP} tcp flags & (syn | ack) == (syn | ack)"
 _IS_UDP = f"meta l4proto {UDP}"
 _TOO_MANY = "limit rate over 300/second burst 3000 packets accept"
+_PROBE = "{probe_ttl} update @probes{version} {{ {sender} }} accept"
+_PROBE_REPLY = "{receiver} @probes{version} accept"
 _CHAINS = {
-    "opened_tcp": ("update @opened{version} {{ {reply} counter }} update @carried{version} {{ {reply} counter }}",),
-    "served_tcp": ("update @served{version} {{ {reply} counter }}",),
+    "opened_tcp": (
+        _PROBE_REPLY,
+        "update @opened{version} {{ {reply} counter }} update @carried{version} {{ {reply} counter }}",
+    ),
+    "served_tcp": (_PROBE_REPLY, "update @served{version} {{ {reply} counter }}"),
+    "to_proxy": (_PROBE,),
     "opened_udp": (
+        _PROBE_REPLY,
         _TOO_MANY,
         "update @opened{version} {{ {request} counter }} update @carried{version} {{ {request} counter }}",
     ),
     "served_udp": (
         "{request} @served{version} update @served{version} {{ {request} counter }} accept",
         _TOO_MANY,
+        _PROBE_REPLY,
         "update @served{version} {{ {request} counter }}",
     ),
     "sent_udp": ("{reply} @served{version} accept", "goto opened_udp"),
-    "outbound": ("{request} @carried{version} accept", f"{_ACCEPTED} goto served_tcp", f"{_IS_UDP} goto sent_udp"),
+    "outbound": (
+        "{request} @carried{version} accept",
+        _PROBE,
+        f"{_ACCEPTED} goto served_tcp",
+        f"{_IS_UDP} goto sent_udp",
+    ),
     "from_proxy": (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept"),
     "same_host": (
         f"meta iifgroup {HTTP_PROXY_GROUP} goto from_proxy",
@@ -57,14 +74,15 @@ _CHAINS = {
         f"{_ACCEPTED} goto opened_tcp",
         "{request} @carried{version} accept",
         "{reply} @carried{version} accept",
+        _PROBE,
         f"{_IS_UDP} goto opened_udp",
     ),
 }
-_ARRIVING = (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept", f"{_IS_UDP} goto served_udp")
+_ARRIVING = (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept", _PROBE, f"{_IS_UDP} goto served_udp")
 _HOOKS = {
     "forward": (
         f"meta oifgroup {TUNNELS} goto outbound",
-        f"meta oifgroup {HTTP_PROXY_GROUP} accept",
+        f"meta oifgroup {HTTP_PROXY_GROUP} goto to_proxy",
         f"meta iifgroup != {TUNNELS} goto same_host",
         *_ARRIVING,
     ),
@@ -103,6 +121,15 @@ def flow_table() -> Table:
         )
         for name in SETS
     ]
+    sets += [
+        NftSet(
+            f"probes{version}",
+            f"type ipv{version}_addr . inet_service; size {MAX_PROBES}; flags dynamic,timeout; "
+            f"timeout {PROBE_TIMEOUT};",
+            update_method=UpdateMethod.DYNAMIC,
+        )
+        for version in (4, 6)
+    ]
     return Table(
         FLOWS,
         sets,
@@ -123,6 +150,9 @@ def _for_both_families(rules: Iterable[str]) -> Iterator[str]:
             yield rule.format(
                 request=f"{family} saddr . {family} daddr . {protocol} . th dport",
                 reply=f"{family} daddr . {family} saddr . {protocol} . th sport",
+                sender=f"{family} saddr . th sport",
+                receiver=f"{family} daddr . th dport",
+                probe_ttl=f"{'ip ttl' if version == '4' else 'ip6 hoplimit'} {PROBE_TTLS[0]}-{PROBE_TTLS[-1]}",
                 version=version,
             )
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.unit.api.fake import a_trace
+from weave.api import codes
 from weave.api.check import PacketsReport, PathReport
 from weave.api.text.check import probe_lines
 from weave.api.trace import StepReport, step
@@ -255,3 +256,33 @@ def test_packets_that_were_lost_at_the_same_place_are_shown_once() -> None:
     lines = list(probe_lines(path(SHUT, sent("icmp", 0))))
     assert [line for line in lines if "SEEN AT" in line] == ["    SEEN AT       PROBES  REPLIES"]
     assert lines[-1] == "  icmp: lost at the same place"
+
+
+LARGE_PINGS = codes.LARGE_PINGS_LOST.step(pair="c1 and c3", answered="60 of 60", large=101) | {"Step": "quality"}
+CLAMPED = codes.SEGMENTS_CLAMPED.step(flow="tcp/5432", size=1300)
+
+
+@pytest.mark.parametrize(
+    ("peer", "sizes", "expected"),
+    [
+        ("", (LARGE_PASS,), [("mtu-black-hole", "broken")]),
+        ("", (CLAMPED,), []),
+        ("h2", (LARGE_PASS,), [("pings-lost", "doubt")]),
+        ("h2", (), [("large-pings-lost", "broken")]),
+    ],
+    ids=["external", "MSS clamping", "ICMP filter in the container", "no TCP"],
+)
+def test_lost_large_pings_are_a_fault_unless_tcp_refutes_them(
+    peer: str, sizes: tuple[StepReport, ...], expected: list[Any]
+) -> None:
+    checked = path(OPEN, sent("icmp", 3), names=(*sizes, LARGE_PINGS))
+    checked["Trace"]["To"]["Peer"] = peer
+    report = path_report([{**checked, "Names": compare_ping_with_ports(checked)}])
+    assert [(finding["Code"], finding["State"]) for finding in report["Findings"]] == expected
+
+
+def test_a_tripped_connection_limit_is_no_fault_and_hides_none() -> None:
+    limited = path(SHUT, cause=codes.CONNECTION_LIMIT.step(cause="a rule"))
+    assert outcome(limited)[:2] == ("doubt", "c1 may reach c3 (10.40.0.1); 1 warning")
+    assert [finding["Code"] for finding in first_fault(path_report([limited]), "the VIP")] == ["probes-not-allowed"]
+    assert path_report([limited, path(SHUT, cause=DROP)])["Verdict"]["State"] == "broken"

@@ -1,13 +1,14 @@
 """What a firewall does with a packet, from what nft and iptables-save print."""
 
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
 
 from weave.features.diagnosis.firewall.evaluator import DroppedAt, HookPoint, TracedPacket, find_drops
 from weave.features.diagnosis.firewall.explanation import cause, remedy, rule_text
-from weave.features.diagnosis.firewall.ruleset import ListedRuleset, read_nft, read_saved, uses_extensions
+from weave.features.diagnosis.firewall.required_flows import RequiredFlow, drops
+from weave.features.diagnosis.firewall.ruleset import ListedRuleset, iptables_families, read_nft, read_saved
 
 VXLAN = TracedPacket("udp", 6784, ip_address("10.0.0.1"), ip_address("10.0.0.2"))
 INPUT = HookPoint(("ip", "inet"), "input", iif="eth0")
@@ -149,14 +150,64 @@ def test_iptables_is_read_with_its_extensions(legacy: bool) -> None:
     found = dropped(rules)
     assert found is not None
     program = "iptables-legacy" if legacy else "iptables"
-    assert cause(found, "VXLAN") == f"a rule in chain mine ({program} filter) rejects VXLAN: `reject`"
+    quoted = "-A mine -j REJECT --reject-with icmp-port-unreachable"
+    assert cause(found, "VXLAN") == f"a rule in chain mine ({program} filter) rejects VXLAN: `{quoted}`"
     assert remedy(found, VXLAN) == f"{program} -I mine -p udp --dport 6784 -j ACCEPT"
     assert dropped(rules, TracedPacket("tcp", 6784, VXLAN.source, VXLAN.destination)) is None
 
 
-def test_what_nft_does_not_show_of_iptables_is_known() -> None:
-    assert uses_extensions(table([{"xt": {"type": "match", "name": "multiport"}}, DROP])) == ["inet"]
-    assert not uses_extensions(table([{"xt": {"type": "match", "name": "comment"}}, DROP]))
+def test_a_rule_is_quoted_whole_as_nft_prints_it() -> None:
+    where = {"family": "inet", "table": "fw"}
+    text = f'udp dport 6784 log prefix "{"x" * 120}" drop comment "no tunnels"'
+    chain = {"chain": {**where, "name": "in", "hook": "input"}}
+    rule = {"rule": {**where, "chain": "in", "handle": 7, "expr": [port(6784), DROP]}}
+    drop = dropped(
+        read_nft({"nftables": [chain, rule]}, lambda *_: f"\tchain in {{ # handle 1\n\t\t{text} # handle 7\n")
+    )
+    assert drop is not None
+    assert cause(drop, "VXLAN").endswith(f"`{text}`")
+
+
+SSH = TracedPacket("tcp", 22, VXLAN.source, VXLAN.destination)
+NEW = match({"ct": {"key": "state"}}, "new", "in")
+RATE = {"limit": {"rate": 12, "per": "minute"}}
+UFW_LIMIT = """*filter
+:INPUT DROP [0:0]
+:ufw-user-limit - [0:0]
+-A INPUT -p tcp -m tcp --dport 22 -m conntrack --ctstate NEW -m recent --set --name DEFAULT --rsource
+-A INPUT -p tcp -m tcp --dport 22 -m recent --update --seconds 30 --hitcount 6 --name DEFAULT -j ufw-user-limit
+-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT
+-A ufw-user-limit -j REJECT --reject-with icmp-port-unreachable
+"""
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        read_saved(UFW_LIMIT, 4),
+        table([{"set": {"op": "update", "set": "@clients", "stmt": [RATE]}}, DROP]),
+        table([{"meter": {"name": "clients", "stmt": {"ct count": {"val": 5, "inv": True}}}}, DROP]),
+        table([NEW, RATE, ACCEPT], policy="drop"),
+    ],
+    ids=["ufw", "dynamic set", "meter", "limited accept"],
+)
+def test_a_limit_on_new_connections_is_only_a_warning(rules: ListedRuleset) -> None:
+    findings = drops(rules, [RequiredFlow(SSH, (INPUT,), "SSH")])
+    assert [(finding["Code"], finding["State"]) for finding in findings] == [("connection-limit", "doubt")]
+
+
+@pytest.mark.parametrize(
+    ("subnet", "matches"),
+    [
+        (ip_network("10.0.0.0/24"), ["ip saddr 10.0.0.0/24 ip daddr 10.0.0.0/24"]),
+        (None, ["tcp dport 22", "tcp sport 22 ct state established"]),
+    ],
+)
+def test_the_fix_accepts_both_directions(subnet: Any, matches: list[str]) -> None:
+    [finding] = drops(
+        table([DROP]), [RequiredFlow(packet, (INPUT,), "SSH", subnet=subnet) for packet in (SSH, SSH.reply)]
+    )
+    assert finding["Command"].split("; ") == [f"nft insert rule inet fw in {text} accept" for text in matches]
 
 
 def test_extensions_that_an_old_nft_lists_as_null_are_not_evaluated() -> None:
@@ -169,4 +220,4 @@ def test_extensions_that_an_old_nft_lists_as_null_are_not_evaluated() -> None:
             ]
         }
     )
-    assert uses_extensions(found) == ["ip"]
+    assert iptables_families(found) == ["ip"]

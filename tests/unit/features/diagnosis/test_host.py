@@ -189,3 +189,10 @@ def test_a_fix_matches_only_the_interfaces_that_its_hook_knows() -> None:
     flow = RequiredFlow(TracedPacket("tcp", 443, C2, H2), forwarded(4, "weave", "eth0"), "", iif="weave", oif="eth0")
     [drop] = drops(dropping("prerouting").network.rules, [flow])
     assert drop["Command"] == "nft insert rule inet fw x iifname weave tcp dport 443 accept"
+
+
+def test_an_ipv6_only_network_needs_no_ipv4_forwarding() -> None:
+    ipv6_only = report()
+    ipv6_only["Bridge"]["Addresses"] = ["fd00:32::1/64"]
+    facts = replace(FINE, network=HostNetwork(settings={"ipv4.ip_forward": "0"}))
+    assert not list(host_findings(ipv6_only, facts, vxlan_port=6784, is_gateway=True))

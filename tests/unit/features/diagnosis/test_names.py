@@ -6,9 +6,17 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from dnslib import RCODE, RR, DNSRecord
 
+from tests.unit.api.fake import report
 from weave.api.check import finding
 from weave.dns.limits import UPSTREAM_DEADLINE_S
-from weave.features.diagnosis.findings.names import DnsResponse, ResolvConf, candidates, names_steps, read_resolv_conf
+from weave.features.diagnosis.findings.names import (
+    DnsResponse,
+    ResolvConf,
+    candidates,
+    names_steps,
+    read_resolv_conf,
+    untrusted_resolver_steps,
+)
 from weave.features.diagnosis.gather import names
 
 WEAVE_DNS = "10.32.0.1"
@@ -152,3 +160,17 @@ def test_an_external_name_depends_on_the_upstream_server() -> None:
         "web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
     )
     assert "the host's upstream DNS server 192.0.2.53 does not respond" in step["Text"]
+
+
+@pytest.mark.parametrize(
+    ("conf", "is_reported"),
+    [
+        (ResolvConf(("192.0.2.53",)), True),
+        (ResolvConf(("10.32.0.1",)), False),
+        (ResolvConf(("127.0.0.11",)), False),
+        (ResolvConf(("10.96.0.10",), ("shop.svc.cluster.local", "svc.cluster.local")), False),
+        (ResolvConf(), False),
+    ],
+)
+def test_domain_name_rules_need_a_trusted_nameserver(conf: ResolvConf, is_reported: bool) -> None:
+    assert bool(untrusted_resolver_steps(report(), "web", conf)) == is_reported

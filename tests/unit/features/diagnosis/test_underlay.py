@@ -1,9 +1,17 @@
 """What is wrong between the hosts."""
 
+from dataclasses import replace
 from ipaddress import ip_address
 
+from weave.api.vip import VipReport
 from weave.features.diagnosis.facts import ArpReplies, LossCauses, SharedSettings
-from weave.features.diagnosis.findings.underlay import loss_cause_findings, mismatch_findings, neighbour_findings
+from weave.features.diagnosis.findings.underlay import (
+    default_route_findings,
+    loss_cause_findings,
+    mismatch_findings,
+    neighbour_findings,
+    proxy_arp_findings,
+)
 from weave.features.diagnosis.gather.underlay import read_policies
 
 H1, H2, H3 = (ip_address(f"10.0.0.{number}") for number in (1, 2, 3))
@@ -88,3 +96,30 @@ def test_settings_that_must_be_alike_are_compared() -> None:
     assert [item["Host"] for item in found] == ["h2", "h3"]
     assert "h2 uses UDP 8472 for VXLAN, but h1 uses UDP 6784" in found[0]["Cause"]
     assert "h3 uses the DNS domain other.local, but h1 uses weave.local" in found[1]["Cause"]
+
+
+def test_a_spare_nic_on_the_lan_is_no_address_conflict() -> None:
+    replies = {"h2": ArpReplies(H2, (B, C))}
+    assert [finding["Code"] for finding in neighbour_findings("h1", replies, {"h2": settings(B)}, [])] == [
+        "underlay-address-conflict"
+    ]
+    assert not list(neighbour_findings("h1", replies, {"h2": replace(settings(B), nic_macs=(B, C))}, []))
+
+
+def test_proxy_arp_is_reported_only_for_a_failing_host_that_does_not_answer_itself() -> None:
+    def reported(macs: tuple[str, ...], failing: list[str], own: str = B) -> int:
+        return len(list(proxy_arp_findings("h1", {"h2": ArpReplies(H2, macs, (C,))}, {"h2": settings(own)}, failing)))
+
+    assert reported((C,), ["h2"]) == 1
+    assert reported((C,), []) == reported((B,), ["h2"]) == reported((), ["h2"]) == reported((C,), ["h2"], own=C) == 0
+
+
+def test_the_owner_of_a_vip_needs_a_default_route_only_if_another_host_has_one() -> None:
+    def reported(owner: frozenset[int] | None, other: frozenset[int]) -> list[str]:
+        vip: VipReport = {"Address": "10.0.0.50", "For": [], "Holder": "h1", "Hosts": []}
+        hosts = {"h1": replace(settings(), default_routes=owner), "h2": replace(settings(), default_routes=other)}
+        return [finding["Host"] for finding in default_route_findings([vip], hosts)]
+
+    ipv4 = frozenset({4})
+    assert reported(frozenset({6}), ipv4) == ["h1"]
+    assert reported(frozenset(), frozenset()) == reported(ipv4, ipv4) == reported(None, ipv4) == []

@@ -38,13 +38,14 @@ def host_findings(report: Report, facts: HostFacts, *, vxlan_port: int, is_gatew
     """
     host = report["Router"]["NickName"]
     flows = [*_underlay_flows(report, facts, vxlan_port), *_container_flows(report, facts, is_gateway)]
+    versions = {ip_interface(text).version for text in report["Bridge"]["Addresses"]}
     ports = [
         item
         for port in facts.network.ports.values()
         for item in port_findings(port, facts.containers.get(port.name, "a container"))
     ]
     for item in (
-        *_settings(facts, is_gateway=is_gateway),
+        *_settings(facts, routes_ipv4=is_gateway and 4 in versions),
         *drops(facts.network.rules, flows),
         *_routes(report, facts),
         *_underlay_mtu(report, facts),
@@ -63,8 +64,8 @@ def forwarding_findings(network: HostNetwork, version: int) -> list[FindingRepor
     ][:1]
 
 
-def _settings(facts: HostFacts, *, is_gateway: bool) -> Iterator[FindingReport]:
-    yield from forwarding_findings(facts.network, 4) if is_gateway else ()
+def _settings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[FindingReport]:
+    yield from forwarding_findings(facts.network, 4) if routes_ipv4 else ()
     count, limit = (int(facts.network.settings.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
         yield codes.CONNTRACK_FULL.finding(count=count, limit=limit, raised_limit=2 * limit)
@@ -99,20 +100,23 @@ def _container_flows(report: Report, facts: HostFacts, is_gateway: bool) -> Iter
         address = ip_interface(text)
         local, remote = address.network[1], address.network[2]
         between = TracedPacket("tcp", 80, local, remote)
-        yield RequiredFlow(
-            between,
-            (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
-            "packets between containers",
-        )
-        if facts.network.is_on(BRIDGE_NF_CALL[address.version]):
+        for packet in (between, between.reply):
             yield RequiredFlow(
-                between,
-                forwarded(address.version, bridge, bridge),
+                packet,
+                (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
                 "packets between containers",
-                f", and {BRIDGE_NF_CALL[address.version].partition('.')[2]} is 1",
-                iif=bridge,
-                oif=bridge,
+                subnet=address.network,
             )
+            if facts.network.is_on(BRIDGE_NF_CALL[address.version]):
+                yield RequiredFlow(
+                    packet,
+                    forwarded(address.version, bridge, bridge),
+                    "packets between containers",
+                    f", and {BRIDGE_NF_CALL[address.version].partition('.')[2]} is 1",
+                    iif=bridge,
+                    oif=bridge,
+                    subnet=address.network,
+                )
         if is_gateway:
             yield RequiredFlow(
                 TracedPacket("tcp", 80, local, EXTERNAL[address.version], is_masqueraded=True),

@@ -6,10 +6,13 @@ No I/O.
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
+from weave.addresses import ip_address, is_address
 from weave.api import codes
 from weave.api.check import FindingReport
+from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING, State, StepReport
 from weave.dns.resolv_conf import name_servers
+from weave.features.diagnosis.findings.host import own_addresses
 
 DEFAULT_NDOTS = 1
 SLOW_UPSTREAM_S = 1.0
@@ -199,6 +202,25 @@ def _delays(
     if failed:
         dead = failed[0].server
         yield codes.DNS_FIRST_SERVER_DOWN.step(container=display_name, dead=dead, server=answer.server)
+
+
+def untrusted_resolver_steps(report: Report, display_name: str, conf: ResolvConf) -> list[StepReport]:
+    """Return a warning if a container with domain name rules queries a server from which policy learns no IPs.
+
+    Policy trusts weave DNS, servers on the container's host, and the cluster DNS, whose search list a pod has.
+    """
+    shared = [] if report["DNS"] is None else report["DNS"]["SharedAddresses"]
+    trusted = {
+        *shared,
+        *(text.partition("/")[0] for text in report["Bridge"]["Addresses"]),
+        *map(str, own_addresses(report).values()),
+    }
+    if not conf.servers or any(domain.startswith("svc.") for domain in conf.search):
+        return []
+    server = conf.servers[0]
+    if server in trusted or (is_address(server) and ip_address(server).is_loopback):
+        return []
+    return [codes.DOMAIN_RULES_UNTRUSTED_DNS.step(container=display_name, server=server)]
 
 
 def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[FindingReport]:

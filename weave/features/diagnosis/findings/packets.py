@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import HopReport, PacketsReport
+from weave.api.report import Report
 from weave.api.trace import BROKEN, WARNING, StepReport
 from weave.features.diagnosis.findings.quality import milliseconds
 
@@ -102,6 +103,20 @@ def lan_fault(packets: PacketsReport, address: IPAddress, owner: str, *, is_over
     if is_overlay and not packets["Answered"]:
         return codes.NOT_AN_EXTERNAL_IP.step(flow=flow, address=address)
     return None
+
+
+def dnat_verdict(report: Report, flow: str, destination: str, target: IPAddress, port: int) -> StepReport | None:
+    """Return the verdict on probes that another program's NAT rule sent to `target`; None if that is harmless.
+
+    A DNAT to a container is how kube-proxy and published ports work. A REDIRECT selects the bridge's address.
+    """
+    host = report["Router"]["NickName"]
+    prefix = f"{target}/"
+    if target.is_loopback or any(text.startswith(prefix) for text in report["Bridge"]["Addresses"]):
+        return codes.REDIRECTED_BY_HOST.step(flow=flow, host=host, port=port, destination=destination)
+    if any(text.startswith(prefix) for row in report["Endpoints"] for text in row["Addresses"]):
+        return None
+    return codes.DNAT_BY_HOST.step(flow=flow, host=host, target=target, port=port, destination=destination)
 
 
 def large_fault(flow: str, names: tuple[str, str], size: int) -> StepReport:

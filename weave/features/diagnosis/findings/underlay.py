@@ -1,10 +1,12 @@
 """Find the problems of the underlay network and the hosts' NICs, and settings that differ between hosts. No I/O."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import combinations
 
+from weave.addresses import ip_address
 from weave.api import codes
 from weave.api.check import FindingReport
+from weave.api.vip import VipReport
 from weave.features.diagnosis.facts import ArpReplies, LossCauses, SharedSettings
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
@@ -40,13 +42,46 @@ def neighbour_findings(
         if shared and {one, other} & set(unresponsive) and not (one in known and other in known):
             yield _same_mac(one, other, min(shared))
     for name, found in arp_replies.items():
-        unknown = set(found.macs) - known.get(name, frozenset())
+        unknown = set(found.macs) - _all_macs(settings.get(name))
         if len(found.macs) > 1 and unknown:
             owner = "this host" if name == host else name
             other = "" if name == host else name
             yield codes.UNDERLAY_ADDRESS_CONFLICT.finding(
                 host, other=other, count=len(found.macs), address=found.address, owner=owner, macs=", ".join(found.macs)
             )
+
+
+def proxy_arp_findings(
+    host: str,
+    arp_replies: Mapping[str, ArpReplies],
+    settings: Mapping[str, SharedSettings | None],
+    failing: Collection[str],
+) -> Iterator[FindingReport]:
+    """Yield a warning for each `failing` host for which only a proxy answers ARP. In a cloud, a proxy is normal."""
+    for peer, replies in arp_replies.items():
+        proxies = set(replies.proxies) - _all_macs(settings.get(peer))
+        if peer in failing and replies.macs and proxies.issuperset(replies.macs):
+            mac = replies.macs[0]
+            yield codes.PROXY_ARP.finding(host, mac=mac, peer=peer, address=replies.address)
+
+
+def default_route_findings(
+    vips: Iterable[VipReport], settings: Mapping[str, SharedSettings | None]
+) -> Iterator[FindingReport]:
+    """Yield a warning for each VIP whose owner has no default route, although another host has one."""
+    routes = {
+        name: shared.default_routes for name, shared in settings.items() if shared and shared.default_routes is not None
+    }
+    for vip in vips:
+        owner = vip["Holder"]
+        routed = sorted(name for name, versions in routes.items() if ip_address(vip["Address"]).version in versions)
+        if routed and owner in routes and owner not in routed:
+            peer = routed[0]
+            yield codes.VIP_OWNER_NO_DEFAULT_ROUTE.finding(owner, owner=owner, address=vip["Address"], peer=peer)
+
+
+def _all_macs(settings: SharedSettings | None) -> set[str]:
+    return set() if settings is None else {*settings.macs, *settings.nic_macs}
 
 
 def _same_mac(one: str, other: str, mac: str) -> FindingReport:

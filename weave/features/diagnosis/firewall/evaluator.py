@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from weave.addresses import IPAddress, ip_address, ip_network
-from weave.features.diagnosis.firewall.ruleset import Json, ListedChain, ListedRuleset
+from weave.features.diagnosis.firewall.ruleset import SAMPLING_MATCHES, Json, ListedChain, ListedRuleset
 
 MAX_DEPTH = 16
 """The maximum depth of nested jumps, as in the kernel."""
-_SAMPLING_MATCHES = frozenset({"hashlimit", "limit", "statistic"})
-"""The iptables extensions that match only a fraction of the packets, such as rate limits."""
+_PER_CLIENT_MATCHES = frozenset({"connlimit", "hashlimit", "recent"})
+"""The iptables extensions that limit each client."""
 NAT_VERBS = ("dnat", "redirect", "snat", "masquerade")
 VERDICTS = ("accept", "drop", "reject", "return", "queue", *NAT_VERBS)
 _NUMBERS = {"tcp": 6, "udp": 17, "icmp": 1, "ipv6-icmp": 58, "icmpv6": 58}
@@ -66,9 +66,11 @@ class DroppedAt:
     rule: Sequence[Json] | None
     """The rule that drops the packet; None if the chain policy drops the packet."""
     verb: str
-    """`drop`, `reject`, `notrack`, or one of `NAT_VERBS`."""
+    """`drop`, `reject`, `limit`, `notrack`, or one of `NAT_VERBS`."""
     is_certain: bool
     stage: HookPoint
+    limits_connections: bool = False
+    """The rule limits the rate or the number of new connections, so a few probes can trip it."""
 
 
 @dataclass(slots=True)
@@ -81,6 +83,8 @@ class _Walk:
     may_be_accepted: bool = False
     partial_drop: DroppedAt | None = None
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
+    limited_accept: DroppedAt | None = None
+    """The first rule that accepts new connections up to a limit."""
 
 
 def find_drops(
@@ -95,6 +99,9 @@ def find_drops(
             if verdict == "" and chain.policy == "drop":
                 verdict = DroppedAt(chain, None, "drop", is_certain=not walk.may_be_accepted, stage=stage)
             partial = partial or walk.partial_drop
+            if isinstance(verdict, DroppedAt) and walk.limited_accept is not None:
+                partial = partial or walk.limited_accept
+                continue  # the chain drops only the connections over the limit
             if total is None and isinstance(verdict, DroppedAt):
                 total = verdict
     return partial, total
@@ -108,9 +115,7 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
             continue
         for verb, target in _verdicts(walk, rule):
             if matches is None:
-                if verb in ("drop", "reject") and _is_sampled(walk, rule):
-                    walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, False, walk.stage)
-                walk.may_be_accepted |= verb in ("accept", "jump", "goto")
+                _record_possible_verdict(walk, chain, rule, verb, target, depth)
             elif verb in ("drop", "reject", "notrack", *NAT_VERBS):
                 return DroppedAt(chain, rule, verb, not walk.may_be_accepted, walk.stage)
             elif verb in ("accept", "queue"):
@@ -123,6 +128,27 @@ def _run(walk: _Walk, chain: ListedChain, depth: int) -> DroppedAt | str:
                 if verdict or verb == "goto":
                     return verdict
     return ""
+
+
+def _record_possible_verdict(
+    walk: _Walk, chain: ListedChain, rule: Sequence[Json], verb: str, target: str, depth: int
+) -> None:
+    """Record the effect of a rule whose match cannot be evaluated: it may accept the packet, or drop a share."""
+    if not _is_sampled(walk, rule):
+        walk.may_be_accepted |= verb in ("accept", "jump", "goto")
+        return
+    called = walk.rules.chains.get((*walk.table, target))
+    if called is not None and depth < MAX_DEPTH and isinstance(drop := _run(walk, called, depth + 1), DroppedAt):
+        verb = drop.verb  # as in `ufw limit`
+    limits_connections = (
+        walk.packet.protocol == "tcp" and not walk.packet.is_reply and any(map(_counts_connections, rule))
+    )
+    if verb in ("drop", "reject"):
+        walk.partial_drop = walk.partial_drop or DroppedAt(chain, rule, verb, False, walk.stage, limits_connections)
+    elif verb == "accept" and limits_connections:
+        walk.limited_accept = walk.limited_accept or DroppedAt(chain, rule, "limit", False, walk.stage, True)
+    else:
+        walk.may_be_accepted |= verb in ("accept", "jump", "goto")
 
 
 def _verdicts(walk: _Walk, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:
@@ -164,11 +190,28 @@ def _is_sampled(walk: _Walk, rule: Sequence[Json]) -> bool:
     """Return whether all unevaluated matches of a rule are rate limits, quotas or random matches."""
     unknown = [expression for expression in rule if _condition(walk, expression) is None]
     return all(
-        "limit" in expression
-        or "quota" in expression
-        or expression.get("xt", {}).get("name") in _SAMPLING_MATCHES
+        _is_limit(expression)
+        or expression.get("xt", {}).get("name") in SAMPLING_MATCHES
         or "numgen" in str(expression.get("match", {}).get("left"))
         for expression in unknown
+    )
+
+
+def _is_limit(expression: Json) -> bool:
+    """Return whether an nft statement is a rate limit, a quota or a connection count, by itself or in a dynamic set."""
+    nested = (expression.get("set") or expression.get("meter") or {}).get("stmt", [])
+    statements = nested if isinstance(nested, list) else [nested]
+    return any(kind in statement for statement in (expression, *statements) for kind in ("limit", "quota", "ct count"))
+
+
+def _counts_connections(expression: Json) -> bool:
+    """Return whether an expression makes a limit apply to new connections, or to each client."""
+    match = expression.get("match", {})
+    return (
+        (match.get("left") == {"ct": {"key": "state"}} and match.get("right") in ("new", ["new"]))
+        or expression.get("xt", {}).get("name") in _PER_CLIENT_MATCHES
+        or "ct count" in expression
+        or (_is_limit(expression) and ("set" in expression or "meter" in expression))
     )
 
 
@@ -178,7 +221,7 @@ def _condition(walk: _Walk, expression: Json) -> bool | None:
         return _compare(walk, found["left"], found["op"], found["right"])
     if "xt" in expression:
         return True if expression["xt"].get("type") == "target" or expression["xt"].get("name") == "comment" else None
-    return None if "limit" in expression or "quota" in expression else True
+    return None if _is_limit(expression) else True
 
 
 def _compare(walk: _Walk, left: Json, operator: str, right: Json) -> bool | None:

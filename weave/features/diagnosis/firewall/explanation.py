@@ -3,11 +3,12 @@
 import re
 from collections.abc import Sequence
 
+from weave.addresses import IPNetwork
 from weave.features.diagnosis.firewall.evaluator import NAT_VERBS, VERDICTS, DroppedAt, TracedPacket
 from weave.features.diagnosis.firewall.ruleset import LEGACY, Json
 
-MAX_RULE = 120
-"""The maximum length of a rule that is quoted in a finding."""
+CONNTRACK_PRIORITY = -200
+"""The priority from which chains of the IP families see the state of a connection."""
 _REPEATED = re.compile(r"l4proto (\w+) (?=\1 )")
 """Matches an `l4proto` expression that the following port match makes redundant."""
 _EFFECTS = {
@@ -21,30 +22,47 @@ def cause(drop: DroppedAt, what: str) -> str:
     verb = _EFFECTS.get(drop.verb, f"{drop.verb}s")
     if drop.rule is None:
         return f"the policy of {drop.chain.display_name} is drop and no rule accepts {what}"
-    return f"a rule in {drop.chain.display_name} {verb} {what}: `{rule_text(drop.rule)}`"
+    quoted = "".join(filter(str.isprintable, drop.chain.text_of(drop.rule) or rule_text(drop.rule)))
+    return f"a rule in {drop.chain.display_name} {verb} {what}: `{quoted}`"
 
 
 def remedy(drop: DroppedAt, packet: TracedPacket, iif: str = "", oif: str = "", last_port: int = 0) -> str:
     """Return the command that inserts an accept rule for the packet, for all ports up to `last_port`."""
-    chain, iif, oif = drop.chain, drop.stage.iif and iif, drop.stage.oif and oif  # a hook may know only one interface
     protocol = "ipv6-icmp" if packet.protocol == "icmp" and packet.source.version == 6 else packet.protocol
     field = "sport" if packet.is_reply else "dport"
     ports = f"{packet.port}-{last_port}" if last_port > packet.port else f"{packet.port}"
+    iptables = f"-p {protocol}" + (f" --{field} {ports.replace('-', ':')}" if packet.port else "")
+    nft = f"{protocol} {field} {ports}" if packet.port else f"meta l4proto {protocol}"
+    if packet.is_reply and drop.chain.family in ("ip", "ip6", "inet") and drop.chain.priority > CONNTRACK_PRIORITY:
+        iptables += " -m conntrack --ctstate ESTABLISHED"  # any client can send from the server's port
+        nft += " ct state established"
+    return _insert_accept(drop, iif, oif, iptables, nft)
+
+
+def subnet_remedy(drop: DroppedAt, subnet: IPNetwork, iif: str, oif: str) -> str:
+    """Return the command that inserts an accept rule for all packets within a subnet."""
+    family = "ip" if subnet.version == 4 else "ip6"
+    return _insert_accept(
+        drop, iif, oif, f"-s {subnet} -d {subnet}", f"{family} saddr {subnet} {family} daddr {subnet}"
+    )
+
+
+def _insert_accept(drop: DroppedAt, iif: str, oif: str, iptables_match: str, nft_match: str) -> str:
+    chain = drop.chain
+    iif = drop.stage.iif and iif  # a hook may know only one interface
+    oif = drop.stage.oif and oif
     if chain.command:
         table = chain.table.removesuffix(LEGACY)
         table = "" if table == "filter" else f" -t {table}"
         devices = "".join(f" {option} {name}" for option, name in (("-i", iif), ("-o", oif)) if name)
-        match = f" --{field} {ports.replace('-', ':')}" if packet.port else ""
-        return f"{chain.command}{table} -I {chain.name}{devices} -p {protocol}{match} -j ACCEPT"
+        return f"{chain.command}{table} -I {chain.name}{devices} {iptables_match} -j ACCEPT"
     devices = "".join(f"{key} {name} " for key, name in (("iifname", iif), ("oifname", oif)) if name)
-    match = f"{protocol} {field} {ports}" if packet.port else f"meta l4proto {protocol}"
-    return f"nft insert rule {chain.family} {chain.table} {chain.name} {devices}{match} accept"
+    return f"nft insert rule {chain.family} {chain.table} {chain.name} {devices}{nft_match} accept"
 
 
 def rule_text(rule: Sequence[Json]) -> str:
     """Render a rule in approximate nft syntax."""
-    text = _REPEATED.sub("", " ".join(filter(None, map(_expression_text, rule))))
-    return text if len(text) <= MAX_RULE else f"{text[:MAX_RULE]}..."
+    return _REPEATED.sub("", " ".join(filter(None, map(_expression_text, rule))))
 
 
 def _expression_text(expression: Json) -> str:

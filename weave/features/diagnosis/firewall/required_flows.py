@@ -1,9 +1,9 @@
 """Find the host firewall rules that block weave's traffic, and build the fix for each rule. No I/O."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress, address_at
+from weave.addresses import IPAddress, IPNetwork, address_at
 from weave.api import codes
 from weave.api.check import FindingReport, FindingState
 from weave.api.legacy_text import link_codes
@@ -15,6 +15,8 @@ from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""
+MAX_COMMANDS = 4
+"""The maximum number of commands in one fix, which must fit into a message between routers."""
 IP = {4: ("ip", "inet"), 6: ("ip6", "inet")}
 
 
@@ -38,26 +40,46 @@ class RequiredFlow:
     container: str = ""
     """The container whose firewall the packet passes; empty for the host's firewall."""
     is_from_client: bool = False
-    """The source is an external client, which the firewall may exclude on purpose."""
+    """The source is an external client or a host, which the firewall may exclude on purpose."""
+    subnet: IPNetwork | None = None
+    """The subnet of both addresses, if the packet is bridged between containers."""
     is_routed: bool = False
     """The host routes the packet between the bridge and its uplink."""
 
 
 def drops(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[FindingReport]:
     """Yield a finding for each firewall rule that drops a flow that weave requires. Each rule is reported once."""
-    reported: set[tuple[str, str]] = set()
+    dropped: dict[tuple[str, str, bool], list[tuple[DroppedAt, RequiredFlow]]] = {}
     for flow in flows:
         partial, total = find_drops(rules, flow.packet, flow.path)
-        for drop in (partial, total):
-            if drop is not None and (drop.chain.display_name, str(drop.rule)) not in reported:
-                reported.add((drop.chain.display_name, str(drop.rule)))
-                yield _finding(rules, drop, flow, is_partial=drop is partial)
+        for drop in filter(None, (partial, total)):
+            dropped.setdefault((drop.chain.display_name, str(drop.rule), drop is partial), []).append((drop, flow))
+    for (_, _, is_partial), victims in dropped.items():
+        yield _finding(rules, *victims[0], _accept_commands(victims), is_partial=is_partial)
 
 
-def _finding(rules: ListedRuleset, drop: DroppedAt, flow: RequiredFlow, *, is_partial: bool) -> FindingReport:
+def _accept_commands(victims: Sequence[tuple[DroppedAt, RequiredFlow]]) -> str:
+    """Return the commands that accept all flows that one rule drops, so that the replies pass too.
+
+    A rule that drops both directions between containers does not depend on the port, so its fix accepts the subnet.
+    """
+    directions = {(flow.subnet, flow.packet.is_reply) for _, flow in victims}
+    commands = [
+        explanation.subnet_remedy(drop, flow.subnet, flow.iif, flow.oif)
+        if flow.subnet is not None and (flow.subnet, not flow.packet.is_reply) in directions
+        else explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
+        for drop, flow in victims
+    ]
+    return "; ".join(list(dict.fromkeys(commands))[:MAX_COMMANDS])
+
+
+def _finding(
+    rules: ListedRuleset, drop: DroppedAt, flow: RequiredFlow, command: str, *, is_partial: bool
+) -> FindingReport:
     what = f"a share of {flow.what}" if is_partial else flow.what
     cause = (f"in {flow.container}, " if flow.container else "") + explanation.cause(drop, what)
-    command = explanation.remedy(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
+    if drop.limits_connections:
+        return codes.CONNECTION_LIMIT.finding(cause=cause)
     if is_partial:
         return codes.FIREWALL_LIMIT.finding(other=flow.other, cause=cause, command=command)
     cause += flow.note

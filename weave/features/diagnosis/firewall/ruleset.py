@@ -4,9 +4,11 @@ All rules have the JSON format of nft. nft does not list iptables-legacy rules, 
 iptables-nft extensions such as `multiport`. An iptables match that cannot be converted becomes `UNKNOWN_MATCH`.
 """
 
+import re
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any
 
 from weave.errors import EnvironmentFailure
@@ -24,6 +26,8 @@ IPTABLES_TABLES = {"raw": -300, "mangle": -150, "filter": 0, "security": 50}
 """The filtering tables of iptables, with their priorities."""
 UNKNOWN_MATCH: Json = {"xt": {"type": "match", "name": "unknown"}}
 """Stands for an iptables extension that cannot be evaluated. nft 0.9.8 lists every extension as null."""
+SAMPLING_MATCHES = frozenset({"connlimit", "hashlimit", "limit", "recent", "statistic"})
+"""The iptables extensions that match only a fraction of the packets, such as rate limits."""
 _VERDICTS: dict[str, Json] = {
     "ACCEPT": {"accept": None},
     "DROP": {"drop": None},
@@ -31,7 +35,7 @@ _VERDICTS: dict[str, Json] = {
     "RETURN": {"return": None},
     "NOTRACK": {"notrack": None},
 }
-_IGNORED = frozenset({"-m", "--match", "--comment", "--reject-with", "--log-prefix", "--log-level"})
+_IGNORED = frozenset({"--comment", "--reject-with", "--log-prefix", "--log-level"})
 """The options that take one value and are not matches."""
 
 
@@ -51,6 +55,12 @@ class ListedChain:
     command: str = ""
     """The iptables command that manages the chain; empty if nft manages it."""
     is_nat: bool = False
+    texts: tuple[str, ...] = ()
+    """Each rule as `nft` or `iptables-save` prints it; empty if only the JSON is known."""
+
+    def text_of(self, rule: Sequence[Json]) -> str:
+        """Return one of the chain's rules in the syntax of its tool; empty if only the JSON is known."""
+        return next((text for listed, text in zip(self.rules, self.texts, strict=False) if listed is rule), "")
 
     @property
     def display_name(self) -> str:
@@ -82,33 +92,47 @@ class ListedRuleset:
         return ListedRuleset({**self.chains, **others.chains}, {**self.sets, **others.sets})
 
 
-def read_nft(listing: Json) -> ListedRuleset:
-    """Parse the output of `nft -j list ruleset`, skipping weave's tables."""
+def read_nft(listing: Json, list_table: Callable[[str, str], str] = lambda _family, _table: "") -> ListedRuleset:
+    """Parse the output of `nft -j list ruleset`, skipping weave's tables.
+
+    `list_table` returns the output of `nft -a list table`, from which findings quote the rules.
+    """
     try:
         items = [item for item in listing["nftables"] if not _is_weave_table(item)]
         rules: dict[ObjectKey, list[Sequence[Json]]] = {}
+        texts: dict[ObjectKey, list[str]] = {}
+        by_handle = cache(lambda family, table: _texts_by_handle(list_table(family, table)))
         for rule in _objects(items, "rule"):
+            family, table = rule["family"], rule["table"]
+            if not _iptables_command(family, table):
+                texts.setdefault((family, table, rule["chain"]), []).append(
+                    by_handle(family, table).get(rule.get("handle"), "")
+                )
             rules.setdefault((rule["family"], rule["table"], rule["chain"]), []).append(
                 [UNKNOWN_MATCH if expression == {"xt": None} else expression for expression in rule["expr"]]
             )
-        chains = {_key(chain): _chain(chain, rules.get(_key(chain), ())) for chain in _objects(items, "chain")}
+        chains = {
+            _key(chain): _chain(chain, rules.get(_key(chain), ()), texts.get(_key(chain), ()))
+            for chain in _objects(items, "chain")
+        }
         sets = {_key(found): found.get("elem", ()) for kind in ("set", "map") for found in _objects(items, kind)}
     except (KeyError, TypeError, AttributeError) as exc:
         raise EnvironmentFailure("cannot parse the ruleset that nft lists; install nftables 0.9.8 or newer") from exc
     return ListedRuleset(chains, sets)
 
 
-def uses_extensions(ruleset: ListedRuleset) -> list[str]:
-    """Return the address families whose rules use iptables match extensions, which nft cannot list."""
-    return sorted(
-        {
-            chain.family
-            for chain in ruleset.chains.values()
-            for rule in chain.rules
-            for expression in rule
-            if expression.get("xt", {}).get("type") == "match" and expression["xt"].get("name") != "comment"
-        }
-    )
+def _texts_by_handle(listing: str) -> dict[int, str]:
+    """Return the text of each object in the output of `nft -a list table`, by its handle."""
+    return {int(handle): text for text, handle in re.findall(r"^\s*(.+) # handle (\d+)$", listing, re.MULTILINE)}
+
+
+def iptables_families(ruleset: ListedRuleset) -> list[str]:
+    """Return the address families that have rules of iptables-nft. nft can neither list nor quote those completely."""
+    return sorted({chain.family for chain in ruleset.chains.values() if chain.command and chain.rules})
+
+
+def _iptables_command(family: str, table: str) -> str:
+    return IPTABLES_COMMANDS.get(family, "") if table in IPTABLES_TABLES else ""
 
 
 def _is_weave_table(item: Json) -> bool:
@@ -123,8 +147,8 @@ def _key(item: Json) -> ObjectKey:
     return item["family"], item["table"], item["name"]
 
 
-def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
-    command = IPTABLES_COMMANDS.get(chain["family"], "") if chain["table"] in IPTABLES_TABLES else ""
+def _chain(chain: Json, rules: Iterable[Sequence[Json]], texts: Iterable[str]) -> ListedChain:
+    command = _iptables_command(chain["family"], chain["table"])
     return ListedChain(
         *_key(chain),
         tuple(rules),
@@ -134,6 +158,7 @@ def _chain(chain: Json, rules: Iterable[Sequence[Json]]) -> ListedChain:
         str(chain.get("dev", "")),
         command,
         chain.get("type") == "nat",
+        tuple(texts),
     )
 
 
@@ -144,7 +169,7 @@ def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRulese
     """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6), without NAT."""
     family, table, suffix = ("ip" if version == 4 else "ip6"), "", (LEGACY if legacy else "")
     heads: dict[ObjectKey, str] = {}
-    rules: dict[ObjectKey, list[Sequence[Json]]] = {}
+    rules: dict[ObjectKey, list[str]] = {}
     for line in text.splitlines():
         if line.startswith("*"):
             table = line[1:].strip()
@@ -152,28 +177,30 @@ def read_saved(text: str, version: int, *, legacy: bool = False) -> ListedRulese
             name, policy, *_ = line[1:].split()
             heads[family, table + suffix, name] = policy
         elif line.startswith("-A ") and table in IPTABLES_TABLES:
-            _, name, *tokens = shlex.split(line)
-            rules.setdefault((family, table + suffix, name), []).append(list(_expressions(tokens, family)))
+            rules.setdefault((family, table + suffix, line.split()[1]), []).append(line)
     return ListedRuleset({key: _saved_chain(key, policy, rules.get(key, ())) for key, policy in heads.items()})
 
 
-def _saved_chain(key: ObjectKey, policy: str, rules: Sequence[Sequence[Json]]) -> ListedChain:
+def _saved_chain(key: ObjectKey, policy: str, lines: Sequence[str]) -> ListedChain:
     family, table, name = key
     command = IPTABLES_COMMANDS[family] + ("-legacy" if table.endswith(LEGACY) else "")
     return ListedChain(
         *key,
-        tuple(rules),
+        tuple(list(_expressions(shlex.split(line)[2:], family)) for line in lines),
         "" if policy == "-" else name.lower(),
         IPTABLES_TABLES[table.removesuffix(LEGACY)],
         "drop" if policy == "DROP" else "accept",
         command=command,
+        texts=tuple(lines),
     )
 
 
 def _expressions(tokens: Sequence[str], family: str) -> Iterator[Json]:
     """Yield the conditions and the verdict of one rule."""
     rest = list(tokens)
-    protocol, operator = "th", "=="
+    protocol = "th"
+    operator = "=="
+    extension = ""
     while rest:
         option = rest.pop(0)
         if option == "!":
@@ -187,7 +214,11 @@ def _expressions(tokens: Sequence[str], family: str) -> Iterator[Json]:
             yield _VERDICTS.get(value) or {"goto" if option in ("-g", "--goto") else "jump": {"target": value}}
         elif option == "--notrack":
             yield _VERDICTS["NOTRACK"]
-        elif option not in _IGNORED:
+        elif option in ("-m", "--match"):
+            extension = value
+            if extension in SAMPLING_MATCHES:
+                yield {"xt": {"type": "match", "name": extension}}
+        elif option not in _IGNORED and extension not in SAMPLING_MATCHES:
             yield _condition(option, value, operator, protocol, family)
         operator = "=="
 

@@ -2,10 +2,12 @@
 
 import json
 import os
+import socket
 import sys
 import time
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from weave.addresses import IPAddress, ip_address
@@ -23,15 +25,15 @@ from weave.features.diagnosis.firewall.ruleset import (
     WEAVE_PREFIX,
     Json,
     ListedRuleset,
+    iptables_families,
     read_nft,
     read_saved,
-    uses_extensions,
 )
 from weave.features.diagnosis.gather.process import read_text, run
 from weave.net.host import inspection
-from weave.netlink import messages
+from weave.netlink import conntrack, messages
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NUD_PERMANENT
+from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
 from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
 from weave.nft.runner import without_warnings
 
@@ -48,6 +50,10 @@ HOST_SETTINGS = (
     "netfilter.nf_conntrack_max",
 )
 PROTOCOLS = {"tcp": 6, "udp": 17}
+_IP_MTU = 14
+_IPV6_MTU = 24
+"""The socket options of linux/in.h and linux/in6.h."""
+_DISCARD_PORT = 9
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
 _TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
@@ -82,6 +88,25 @@ def routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLookup]:
     with Netlink() as netlink:
         links = inspection.links(netlink)
         return {address: _route_with_on_link(netlink, address, links) for address in addresses}
+
+
+def path_mtu(destination: IPAddress) -> int:
+    """Return the path MTU that the kernel has learned from ICMP errors, or else the MTU of the route."""
+    is_v4 = destination.version == 4
+    with socket.socket(socket.AF_INET if is_v4 else socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+        sock.connect((str(destination), _DISCARD_PORT))
+        return sock.getsockopt(socket.IPPROTO_IP, _IP_MTU) if is_v4 else sock.getsockopt(socket.IPPROTO_IPV6, _IPV6_MTU)
+
+
+def dnat_target(connection: conntrack.FiveTuple) -> tuple[IPAddress, int] | None:
+    """Return the address and port to which conntrack has translated a connection; None if it has the same address."""
+    try:
+        with Netlink(NETLINK_NETFILTER) as netfilter:
+            entry = conntrack.read_entry(netfilter.query(conntrack.get_entry(connection), "look up a connection"))
+    except NetlinkFailure:  # the connection is not tracked, or the kernel lacks ctnetlink: there is no evidence
+        return None
+    _, destination, *_ = connection
+    return None if entry is None or entry.server.packed == destination else (entry.server, entry.server_port)
 
 
 def device_mtus() -> Mapping[str, int]:
@@ -204,15 +229,14 @@ def interface_state(interface: str, *, reads_sockets: bool = False) -> Interface
 def ruleset() -> ListedRuleset:
     """Return the rules of nftables, iptables-nft and iptables-legacy."""
     try:
-        found = read_nft({"nftables": _nft_ruleset()})
+        found = read_nft({"nftables": _nft_ruleset()}, partial(run, "nft", "-a", "-s", "list", "table"))
     except ValueError as exc:
         raise EnvironmentFailure(
             f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or newer"
         ) from exc
-    for family in uses_extensions(found):
-        if family in _NFT_SAVE:
-            version, command = _NFT_SAVE[family]
-            found = found.merged(read_saved(run(command), version))
+    for family in iptables_families(found):
+        version, command = _NFT_SAVE[family]
+        found = found.merged(read_saved(run(command), version))
     for version, (names, command) in _LEGACY_TABLES.items():
         if read_text(_THREAD_NET / names):
             found = found.merged(read_saved(run(command), version, legacy=True))

@@ -14,7 +14,8 @@ from struct import Struct
 import trio
 
 from weave.addresses import IPAddress, ip_address
-from weave.nft.hooks import LAN_PROBE
+from weave.netlink.conntrack import FiveTuple
+from weave.nft.hooks import LAN_PROBE, PROBE_TTLS
 from weave.system.checksum import with_checksum
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
 
@@ -35,6 +36,8 @@ class ProbeOutcome:
     rtt_s: float = 0.0
     mss: int = 0
     """The maximum segment size of an established TCP connection."""
+    connection: FiveTuple | None = None
+    """The addresses and ports of a TCP or UDP probe."""
 
 
 class Probe:
@@ -48,7 +51,9 @@ class Probe:
         )
         self.socket = socket.socket(socket.AF_INET if self._is_v4 else socket.AF_INET6, kind, number)
         self.socket.setblocking(False)
+        _set_probe_ttl(self.socket)
         self.socket.bind((str(source or ""), 0))
+        self._source = source
         self.destination = destination
         self._target = (str(destination), port)
         self.mark: int = 1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
@@ -74,10 +79,19 @@ class Probe:
             outcome,
             trio.current_time() - started,
             self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0,
+            self.connection(),
         )
+
+    def connection(self) -> FiveTuple | None:
+        """Return the addresses and ports of a TCP or UDP probe that has been sent."""
+        if self._source is None or self.socket.type == socket.SOCK_RAW:
+            return None
+        protocol = socket.IPPROTO_TCP if self.socket.type == socket.SOCK_STREAM else socket.IPPROTO_UDP
+        return self._source.packed, self.destination.packed, protocol, self.mark, self._target[1]
 
     async def _connect(self) -> int:
         code = self.socket.connect_ex(self._target)
+        self._source = ip_address(self.socket.getsockname()[0])  # a refused socket forgets its address
         if code == errno.EINPROGRESS:
             await trio.lowlevel.wait_writable(self.socket)
         elif code == 0 and self.socket.type == socket.SOCK_DGRAM:
@@ -95,6 +109,14 @@ class Probe:
             body = _body(answer, self.destination.version)
             if sender[0] == self._target[0] and body[0] in (0, 129) and int.from_bytes(body[4:6]) == self.mark:
                 return 0
+
+
+def _set_probe_ttl(sock: socket.socket) -> None:
+    """Send with the TTL by which `weave flows` tells probes from application traffic."""
+    if sock.family == socket.AF_INET:
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, PROBE_TTLS[-1])
+    else:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, PROBE_TTLS[-1])
 
 
 def open_probes(
@@ -134,6 +156,7 @@ def _is_syn_answered(source: IPAddress | None, destination: IPAddress, port: int
         if destination.version == 6:
             raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_DONTFRAG, 1)
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
+        _set_probe_ttl(raw)
         raw.settimeout(RESEND_S)
         raw.bind((str(source or ""), 0))
         raw.connect((str(destination), 0))

@@ -47,8 +47,20 @@ def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
     return tuple(sorted(link.mac for link in links if link.name in devices and link.mac and not link.is_loopback))
 
 
-def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
-    """Return the MACs that answer ARP requests for each on-link host's address, and for this host's address."""
+def nic_macs() -> tuple[str, ...]:
+    """Return the MACs of the interfaces that can answer ARP requests: those with a carrier, except bridge ports."""
+    with Netlink() as netlink:
+        links = inspection.links(netlink)
+    return tuple(
+        link.mac for link in links if link.mac and link.has_carrier and not link.master and not link.is_loopback
+    )
+
+
+def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict[str, ArpReplies]:
+    """Return the MACs that answer ARP requests for each on-link host's address, and for this host's address.
+
+    Only proxy ARP answers for the address `unused`, unless that address is on-link.
+    """
     found: dict[str, ArpReplies] = {}
     with Netlink() as netlink:
         addresses = inspection.addresses(netlink)
@@ -63,10 +75,10 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str) -> dict[str, ArpReplies]:
         }
         link = links[item.index]
         if on_link and link.has_carrier and not link.is_loopback:
-            replies = _send_arp(
-                link.name, mac_bytes(link.mac), item.interface.ip, {*on_link.values(), item.interface.ip}
-            )
-            found |= {name: ArpReplies(address, replies.get(address, ())) for name, address in on_link.items()}
+            targets = {*on_link.values(), item.interface.ip, unused}
+            replies = _send_arp(link.name, mac_bytes(link.mac), item.interface.ip, targets)
+            proxies = () if unused in item.interface.network else replies[unused]
+            found |= {name: ArpReplies(address, replies[address], proxies) for name, address in on_link.items()}
             others = replies.get(item.interface.ip, ())
             found[me] = ArpReplies(item.interface.ip, (link.mac, *others))
     return found

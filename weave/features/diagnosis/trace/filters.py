@@ -61,6 +61,7 @@ def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
             f"{packet.reply.display_name} from {peer}",
             iif=device,
             container=container,
+            is_from_client=path.flow.is_return_path and (path.dst.is_host or path.dst.record is None),
         ),
     ]
 
@@ -72,6 +73,7 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that traverse this host's bridge."""
     iif_port = path.bridge if path.kernel.inside is None else path.kernel.inside.host_interface
     oif_port, version = path.kernel.exit_port, path.src.address.version
+    subnet = path.src.network if path.dst.address in (path.src.network or ()) else None
     yield from _endpoint_flows(path) if path.src.is_host else ()
     for packet, iif, oif in ((path.packet, iif_port, oif_port), (path.packet.reply, oif_port, iif_port)):
         what = f"{packet.display_name} between containers"
@@ -87,6 +89,7 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
                 HookPoint(("bridge",), "postrouting", oif=oif),
             ),
             what,
+            subnet=subnet,
         )
         if not path.src.is_host and host.is_on(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(
@@ -96,6 +99,7 @@ def _bridged(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
                 f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1",
                 iif=path.bridge,
                 oif=path.bridge,
+                subnet=subnet,
             )
 
 

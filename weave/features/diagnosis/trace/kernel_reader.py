@@ -18,7 +18,9 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.facts import ContainerFacts, HostNetwork, InterfaceState, LossCauses, ProcessFacts
 from weave.features.diagnosis.findings.containers import container_name, dns_names
+from weave.features.diagnosis.findings.names import ResolvConf
 from weave.features.diagnosis.gather import kernel
+from weave.features.diagnosis.gather.names import find_files
 from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import loss_causes
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to, underlay_of
@@ -115,6 +117,13 @@ class KernelReader:
             return await trio.to_thread.run_sync(job)
         with namespace(self.namespace_of(endpoint)) as descriptor:
             return await run_in_netns_async(descriptor, lambda _: job())
+
+    async def resolv_conf(self, endpoint: TraceEndpoint) -> ResolvConf:
+        """Return the resolver settings of a local container; they are empty if they cannot be read."""
+        with suppress(WeaveError):
+            if files := await trio.to_thread.run_sync(find_files, self.namespace_of(endpoint), ()):
+                return files.conf
+        return ResolvConf()
 
     async def containers(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""

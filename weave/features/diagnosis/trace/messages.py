@@ -35,6 +35,8 @@ MAX_FINDINGS_CHARACTERS = 40_000
 """The total size limit for the findings of one host. A message has at most 64 KiB."""
 MAX_HOPS = 16
 MAX_PORTS = 16
+MAX_MACS = 16
+MAX_NICS = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,21 +233,36 @@ def _counted(value: object, fields: object, code: str) -> PacketsReport:
     }
 
 
-def encode_settings(settings: SharedSettings) -> Plain:
-    """Encode settings as `[VXLAN port, DNS domain, MACs]`."""
-    return [settings.vxlan_port, settings.dns_domain, list(settings.macs[:MAX_PORTS])]
+def encode_settings(settings: SharedSettings) -> Mapping[str, Plain]:
+    """Encode settings. "i": `[VXLAN port, DNS domain, MACs]`; "m": all NICs' MACs; "r": default routes' IP versions."""
+    return {
+        "i": [settings.vxlan_port, settings.dns_domain, list(settings.macs[:MAX_MACS])],
+        "m": list(settings.nic_macs[:MAX_NICS]),
+        "r": None if settings.default_routes is None else [*sorted(settings.default_routes)],
+    }
 
 
-def decode_settings(value: object) -> SharedSettings | None:
+def decode_settings(body: Mapping[str, object]) -> SharedSettings | None:
     """Decode the settings of another host; None if its version does not send them."""
-    if value is None:
+    if body.get("i") is None:
         return None
-    port, domain, macs = expect_list(value, "settings", size=3)
+    port, domain, macs = expect_list(body["i"], "settings", size=3)
+    default_routes = None
+    if body.get("r") is not None:
+        default_routes = frozenset(
+            expect_int(version, "an IP version") for version in expect_list(body["r"], "IP versions", most=2)
+        )
     return SharedSettings(
         expect_int(port, "a port", high=MAX_PORT),
         expect_str(domain, "a domain"),
-        tuple(expect_str(mac, "a MAC", most=17) for mac in expect_list(macs, "MACs", most=MAX_PORTS)),
+        _macs(macs, MAX_MACS),
+        _macs(body.get("m", []), MAX_NICS),
+        default_routes,
     )
+
+
+def _macs(value: object, max_count: int) -> tuple[str, ...]:
+    return tuple(expect_str(mac, "a MAC", most=17) for mac in expect_list(value, "MACs", most=max_count))
 
 
 def decode_ports(value: object) -> list[tuple[str, int]]:

@@ -1,6 +1,6 @@
 """Query the local weave-npc for its verdict on a packet, and convert the verdict to trace steps."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -10,10 +10,12 @@ import trio
 from weave.addresses import IPAddress, ip_interface
 from weave.api import codes
 from weave.api.check import FindingReport, as_step
-from weave.api.client import Client
+from weave.api.client import Client, NotRunning, Unreachable
 from weave.api.report import Report
 from weave.api.trace import StepReport
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.diagnosis.findings.names import ResolvConf, untrusted_resolver_steps
+from weave.features.diagnosis.gather.process import process
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import Flow
 from weave.net.containers.admission import has_policy_table
@@ -29,16 +31,25 @@ class PolicyController:
     def __init__(self, socket: Path) -> None:
         self._client = Client(socket)
 
-    async def steps(self, report: Report, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> list[StepReport]:
+    async def steps(
+        self,
+        report: Report,
+        src: TraceEndpoint,
+        dst: TraceEndpoint,
+        flow: Flow,
+        read_resolv_conf: Callable[[], Awaitable[ResolvConf]],
+    ) -> list[StepReport]:
         """Return the trace steps with the local policy verdicts for the packet from `src` and for DNS queries."""
         if not await trio.to_thread.run_sync(_is_guarded):
             return []
         addresses = (dst.address, src.address) if flow.is_return_path else (src.address, dst.address)
         verdict = await self._verdict(*addresses, flow.protocol, flow.port)
         if verdict is None:
-            return [codes.NPC_STOPPED.step()]
+            return [codes.NPC_STOPPED.step() if await self.is_stopped() else codes.NPC_TIMED_OUT.step()]
         found = [_step(verdict, flow, addresses)]
         if not flow.is_return_path:
+            if dst.record is None and verdict.get("domain_rules") and _denial(verdict, "egress") is not None:
+                found += untrusted_resolver_steps(report, src.display_name, await read_resolv_conf())
             found += map(as_step, await self.unmatched(*addresses))
             if (denial := await self.dns_denial(report, src)) is not None:
                 found.append(as_step(denial))
@@ -55,10 +66,21 @@ class PolicyController:
         return codes.POLICY_BLOCKS_DNS.finding(client=client, server=server, policies=policies)
 
     async def is_stopped(self) -> bool:
-        """Return whether weave-npc's rules are loaded although weave-npc is not running."""
+        """Return whether weave-npc's rules are loaded although weave-npc has exited or is suspended."""
         if not await trio.to_thread.run_sync(_is_guarded):
             return False
-        return await self._value("status") is None
+        try:
+            pid = await trio.to_thread.run_sync(self._client.server_pid)
+        except Unreachable as exc:
+            return isinstance(exc, NotRunning)
+        return process(pid).state in ("T", "t")
+
+    async def findings(self) -> list[FindingReport]:
+        """Return the unmatched selectors, or a warning if weave-npc runs but does not respond."""
+        is_running = await trio.to_thread.run_sync(_is_guarded) and not await self.is_stopped()
+        if is_running and await self._value("status") is None:
+            return [codes.NPC_TIMED_OUT.finding()]
+        return await self.unmatched()
 
     async def unmatched(self, *pod_ips: IPAddress) -> list[FindingReport]:
         """Return a warning for each policy selector that matches no container or node.

@@ -5,6 +5,7 @@ A router responds only for endpoints on its host. It reveals nothing that `weave
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 
 import trio
 
@@ -35,7 +36,7 @@ from weave.wire import Plain
 
 REPAIRABLE = frozenset({"host", "container", "neighbour", "forwarding"})
 """The steps that the router can repair."""
-HOST_STEPS = frozenset({"firewall", "forward"})
+HOST_STEPS = frozenset({"firewall", "forward", "limit"})
 """The steps that apply to a host which forwards or receives a connection on the LAN."""
 TIMEOUT_S = 5.0
 """The timeout for the remote router, which may need a second while it programs the kernel."""
@@ -86,7 +87,8 @@ class Tracer:
         path = TracePath(report, await self._reader.read(src, dst, flow), src, dst, flow)
         if src.is_host or (flow.is_return_path and dst.is_host and dst.is_local):  # a host may call its own containers
             return list(steps(path))
-        return [*steps(path), *await self.policy.steps(report, src, dst, flow)]
+        read_resolv_conf = partial(self._reader.resolv_conf, src)
+        return [*steps(path), *await self.policy.steps(report, src, dst, flow, read_resolv_conf)]
 
     async def _remote(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[StepReport]:
         """Request the steps of one direction from a remote router."""
