@@ -26,7 +26,7 @@ from weave.npc.denials import Denials, DeniedAttempt
 from weave.npc.domains.addresses import ResolvedAddresses
 from weave.npc.domains.journal import Journal
 from weave.npc.domains.learner import NameLearner
-from weave.npc.endpoints import EndpointStore, RouterEndpoint
+from weave.npc.endpoints import EndpointStore, RouterEndpoint, subnets_of
 from weave.npc.http.denial_log import DeniedRequest
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel import reports
@@ -271,7 +271,10 @@ class Controller:
         self.names.set_policies(self.store.cluster)
         hosts = self.endpoint_store.hosts
         known = self._fail_closed.apply(
-            self.store.cluster, knows_hosts=hosts.is_complete, knows_services=self.store.state.knows_services
+            self.store.cluster,
+            knows_hosts=hosts.is_complete,
+            knows_services=self.store.state.knows_services,
+            subnets=subnets_of(endpoints) if self.mode is Mode.CONTAINERS else (),
         )
         placed = self._placement.place(known, endpoints, hosts.hosts)
         return replace(

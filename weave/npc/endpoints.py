@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.addresses import IPAddress, ip_address, ip_interface, ip_network
+from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, namespaced, pod_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, JoinedEndpoint, Key, Labels
@@ -70,6 +70,11 @@ class MeshHosts:
     hosts: tuple[MeshHost, ...] = ()
     is_complete: bool = True
     """False after the first start of a router, until the router has received the state of its peers."""
+
+
+def subnets_of(endpoints: Sequence[RouterEndpoint]) -> list[IPNetwork]:
+    """Return the subnets of these interfaces, sorted."""
+    return [ip_network(text) for text in sorted({text for endpoint in endpoints for text in endpoint.networks})]
 
 
 def read_hosts(value: object) -> MeshHosts:

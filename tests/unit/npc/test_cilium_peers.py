@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from weave.addresses import ip_address
+from weave.addresses import ip_address, ip_network
 from weave.npc.endpoints import HOST, MeshHost, RouterEndpoint
 from weave.npc.explain.unmatched import ineffective_peers
 from weave.npc.placement import Mode, Placement
@@ -160,6 +160,18 @@ def test_rules_fail_closed_while_hosts_or_services_are_unknown() -> None:
     service = {"toServices": [{"k8sService": {"serviceName": "db"}}]}
     assert open_to(cluster(egress=[ALL], egressDeny=[service]), services=False) == set()
     assert open_to(cluster(egress=[service, {"toEntities": ["world"]}]), services=False) == {"world"}
+
+
+def test_a_deny_rule_with_a_selector_also_matches_unknown_containers() -> None:
+    def open_to(selected_app: str, *, knows_db: bool) -> set[str]:
+        known = cluster(egress=[ALL], egressDeny=[{"toEndpoints": [{"matchLabels": {"app": selected_app}}]}])
+        pods = {key: pod for key, pod in known.pods.items() if knows_db or key.name != "db"}
+        subnets = [ip_network("10.32.0.0/12")]
+        closed = FailClosed().apply(replace(known, pods=pods), knows_hosts=True, knows_services=True, subnets=subnets)
+        return reachable(closed)
+
+    assert open_to("db", knows_db=False) == set(ENDS) - {"db"}
+    assert open_to("other", knows_db=True) == set(ENDS)
 
 
 @pytest.mark.parametrize(

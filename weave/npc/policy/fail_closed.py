@@ -1,14 +1,18 @@
-"""Make policy rules fail closed while host IPs or services are still unknown. No I/O.
+"""Make policy rules fail closed while host IPs, services or containers are still unknown. No I/O.
 
-Only the peers that depend on the unknown host IPs or services are changed; the rest of each rule stays the same.
+Only the peers that depend on the unknown objects are changed; the rest of each rule stays the same.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial, reduce
 from typing import TypeVar
 
+from weave.addresses import IPNetwork
 from weave.npc.policy.cilium_peers import ALL_EXTERNAL, ALL_PEERS
 from weave.npc.policy.model import (
+    BlockPeer,
+    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
     HostPeer,
@@ -17,6 +21,7 @@ from weave.npc.policy.model import (
     NodePeer,
     OutsidePeer,
     Peer,
+    PodPeer,
     PolicyRule,
     ServicePeer,
     TierAction,
@@ -46,6 +51,16 @@ def _without_services(peer: Peer, allows: bool) -> Sequence[Peer]:
     return ALL_PEERS if isinstance(peer, ServicePeer) and not allows else (peer,)
 
 
+def _with_unknown_containers(subnets: Sequence[IPNetwork], peer: Peer, allows: bool) -> Sequence[Peer]:
+    """Let a deny rule's selector also match each IP of the container subnets that no known container or host has.
+
+    After a restart, the kernel still forwards the packets of remote containers that the router has not learned again.
+    """
+    if allows or not isinstance(peer, PodPeer | ClusterPeer):
+        return (peer,)
+    return (peer, *(OutsidePeer(BlockPeer(subnet)) for subnet in subnets))
+
+
 @dataclass(slots=True)
 class FailClosed:
     """Rewrites policies to fail closed. The result is cached, because the compiler compares policies by identity."""
@@ -53,16 +68,26 @@ class FailClosed:
     _inputs: tuple[object, ...] = ()
     _result: ClusterSnapshot = field(default_factory=ClusterSnapshot)
 
-    def apply(self, cluster: ClusterSnapshot, *, knows_hosts: bool, knows_services: bool) -> ClusterSnapshot:
-        """Return the cluster with fail-closed versions of the rules that depend on unknown hosts or services."""
-        if knows_hosts and knows_services:
+    def apply(
+        self, cluster: ClusterSnapshot, *, knows_hosts: bool, knows_services: bool, subnets: Sequence[IPNetwork] = ()
+    ) -> ClusterSnapshot:
+        """Return the cluster with fail-closed versions of the rules that depend on unknown objects.
+
+        `subnets` may have containers that the cluster lacks.
+        """
+        substitutes: list[Substitute] = []
+        if not knows_hosts:
+            substitutes.append(_without_hosts)
+        if not knows_services:
+            substitutes.append(_without_services)
+        if subnets:
+            substitutes.append(partial(_with_unknown_containers, subnets))
+        if not substitutes:
             return cluster
-        inputs = (knows_hosts, knows_services, cluster.policies, cluster.cluster_policies)
+        inputs = (knows_hosts, knows_services, subnets, cluster.policies, cluster.cluster_policies)
         if inputs != self._inputs:
             self._inputs = inputs
-            self._result = cluster
-            for is_known, substitute in ((knows_hosts, _without_hosts), (knows_services, _without_services)):
-                self._result = self._result if is_known else _rewritten(self._result, substitute)
+            self._result = reduce(_rewritten, substitutes, cluster)
         return replace(cluster, policies=self._result.policies, cluster_policies=self._result.cluster_policies)
 
 
@@ -83,7 +108,7 @@ def _policy(policy: Policy, substitute: Substitute) -> Policy:
 
 
 def _rule(rule: Rule, substitute: Substitute) -> Rule:
-    if rule.peers is None:
+    if not rule.peers:
         return rule
     allows = isinstance(rule, PolicyRule) or rule.action is not TierAction.DENY
     peers = tuple(other for peer in rule.peers for other in substitute(peer, allows))
