@@ -24,9 +24,16 @@ class ProxyControl:
 
     async def pid(self) -> int:
         """Return haproxy's pid."""
-        output = (await self.send("show info")).partition("\nPid: ")[2].partition("\n")[0]
+        return await self._info("Pid")
+
+    async def connections(self) -> int:
+        """Return the number of open client connections."""
+        return await self._info("CurrConns")
+
+    async def _info(self, name: str) -> int:
+        output = (await self.send("show info")).partition(f"\n{name}: ")[2].partition("\n")[0]
         if not output.isdecimal():
-            raise EnvironmentFailure("the HTTP proxy did not report its pid; restarting the proxy")
+            raise EnvironmentFailure(f"the HTTP proxy did not report its {name}; restarting the proxy")
         return int(output)
 
     async def maps(self) -> Maps:

@@ -5,7 +5,7 @@ any address, and connects to the server from the client's address. If the proxy 
 kernel drops the packets that would have been redirected to it.
 
 The proxy outlives the policy controller, and enforces its last rules until the next controller process adopts it. The
-proxy exits when its bridge port is deleted.
+proxy exits when its bridge port is deleted. The controller stops the proxy once it has no rules and no connections.
 """
 
 import logging
@@ -130,6 +130,10 @@ class HttpProxy:
     problem: str = ""
     """The reason why ports with HTTP rules are blocked; empty if the proxy works or is not needed."""
     _plan: RequestPlan = field(default_factory=RequestPlan)
+    _is_unused: bool = False
+    """Whether this host has no HTTP rules. False until the controller has compiled its first ruleset."""
+    _is_retired: bool = False
+    """Whether the controller has stopped the proxy because the proxy was unused."""
     _is_needed: trio.Event = field(default_factory=trio.Event)
     _has_tried: trio.Event = field(default_factory=trio.Event)
     """Set when the first attempt to start the proxy has succeeded or failed."""
@@ -163,11 +167,12 @@ class HttpProxy:
 
     async def run(self) -> None:
         """Start the proxy once an HTTP rule exists, and restart the proxy when it exits; never returns."""
-        await self._is_needed.wait()
         backoff_s = RETRY_S
         while True:
+            await self._is_needed.wait()
             try:
                 await self._run_once()
+                continue
             except (EnvironmentFailure, OSError) as exc:
                 if self.problem != str(exc):
                     log.error(  # noqa: TRY400
@@ -189,6 +194,7 @@ class HttpProxy:
         block the rule's port until haproxy is running.
         """
         self._plan = plan
+        self._is_unused = not plan
         if plan:
             self._is_needed.set()
             with trio.move_on_after(START_DEADLINE_S):
@@ -245,20 +251,22 @@ class HttpProxy:
     # The process
 
     async def _run_once(self) -> None:
-        """Run the proxy, and raise `EnvironmentFailure` when it exits."""
+        """Run the proxy until it is unused; raise `EnvironmentFailure` if it exits earlier."""
         self._has_run = False
+        self._is_retired = False
         if not self._pid:
             await self._start()
         async with trio.open_nursery() as nursery:
             self._scope = nursery.cancel_scope
             self._failure = ""
-            for task in (self._wait_until_ready, self._read_denials, self._watch_ports):
+            for task in (self._wait_until_ready, self._read_denials, self._watch_ports, self._retire_when_unused):
                 nursery.start_soon(self._run_task, task)
             await wait_for_exit(self._pid)
             nursery.cancel_scope.cancel()
         # A controller shutdown cancels the task before this line, so the proxy keeps running.
         await self._kill()
-        raise EnvironmentFailure(self._failure or f"the HTTP proxy exited: {self._last_log_line()}; restarting it")
+        if not self._is_retired:
+            raise EnvironmentFailure(self._failure or f"the HTTP proxy exited: {self._last_log_line()}; restarting it")
 
     async def adopt(self) -> None:
         """Adopt the previous controller process's proxy. Kill that proxy if its configuration is outdated."""
@@ -390,6 +398,21 @@ class HttpProxy:
             await trio.sleep(POLL_INTERVAL_S)
             if self._is_ready and _ifindexes(await self._other_ports()) != self._ports:
                 self.changed()
+
+    async def _retire_when_unused(self) -> None:
+        """Stop the proxy once the last HTTP rule is gone, and the last connection through the proxy has closed."""
+        while True:
+            await trio.sleep(POLL_INTERVAL_S)
+            is_idle = self._is_ready and self._is_unused and not await self._control.connections()
+            if is_idle and self._is_unused:  # a rule may have appeared during the query
+                break
+        log.info("stopping the HTTP proxy, because this host has no HTTP rules")
+        self._is_ready = False
+        self._is_retired = True
+        self._is_needed = trio.Event()
+        self._has_tried = trio.Event()
+        self._scope.cancel()
+        self.changed()
 
     async def _other_ports(self) -> list[Mapping[str, Any]]:
         """Return the links of all bridge ports except the proxy's."""
