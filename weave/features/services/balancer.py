@@ -110,6 +110,7 @@ class ClientBalancer:
             self.backends.prune(self._container_addresses())
         if self.backends.must_scan:
             await self._end_stale_connections()
+        await self.tables.remove_empty()  # only now, because the scan covers only the containers with a table
 
     async def apply_one(self, container: str) -> None:
         """Load the load balancer table into the network namespace of a new container."""

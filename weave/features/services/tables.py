@@ -5,9 +5,10 @@ A notification socket would keep the namespace of a stopped container alive. So 
 """
 
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from functools import partial
 
 import trio
 
@@ -29,7 +30,7 @@ from weave.nft.conntrack import delete_stale
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
-from weave.nft.table import Table, replacement
+from weave.nft.table import Table, deletion, replacement
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.services")
@@ -92,8 +93,10 @@ class ClientTables:
 
     @property
     def is_empty(self) -> bool:
-        """Return whether all containers' tables are known to have no frontends."""
-        return self._has_tracked_all and not any(table.content.frontends for table in self._tables.values())
+        """Return whether all containers' tables are known to be absent, and to have no frontends to load."""
+        return self._has_tracked_all and not any(
+            table.content.frontends or table.load_state is LoadState.LOADED for table in self._tables.values()
+        )
 
     @property
     def clients(self) -> list[Client]:
@@ -148,6 +151,21 @@ class ClientTables:
             await self._transact(transactions)
             await self._load(changes)
 
+    async def remove_empty(self) -> None:
+        """Delete the load balancer table of each container that has no frontends left."""
+        async with self._lock:
+            for client in self.clients:
+                table = self._tables[client]
+                if table.content.frontends:
+                    continue
+                table.load_state = LoadState.OUTDATED  # stays if this task is cancelled
+                try:
+                    await self._run_nft(client, _delete_table)
+                except WeaveError as exc:
+                    self._failed(client, exc)
+                    continue
+                table.load_state = LoadState.MISSING
+
     async def repair(self) -> None:
         """Reload each container's load balancer table if another program has changed it, or an earlier load failed."""
         async with self._lock:
@@ -182,7 +200,7 @@ class ClientTables:
             is_new = table.load_state is LoadState.MISSING
             table.load_state = LoadState.OUTDATED
             try:
-                await self._load_into(client, table.content.frontends, is_filled=not is_new)
+                await self._run_nft(client, partial(load_table, content=table.content.frontends, is_filled=not is_new))
             except WeaveError as exc:
                 self._failed(client, exc)
                 continue
@@ -213,12 +231,12 @@ class ClientTables:
                     extra=fields(container=short_id(client.container), reason=error),
                 )
 
-    async def _load_into(self, client: Client, content: Assignments, *, is_filled: bool) -> None:
+    async def _run_nft(self, client: Client, job: Callable[[int], Awaitable[None]]) -> None:
         with namespace(client.netns) as descriptor:
             if error := (await in_each([client], lambda _client, _netlink: None))[client]:
                 raise EnvironmentFailure(str(error))  # the path now names the namespace of another process
             try:
-                await load_table(descriptor, content, is_filled=is_filled)
+                await job(descriptor)
             except WeaveError as exc:
                 self.load_error = exc
                 raise
@@ -247,6 +265,10 @@ async def load_table(descriptor: int, content: Assignments, *, is_filled: bool =
         f"load the nftables table {SERVICES} in a container",
         ADVICE,
     )
+
+
+async def _delete_table(descriptor: int) -> None:
+    await nft.load(deletion(SERVICES), descriptor, f"delete the nftables table {SERVICES} in a container", ADVICE)
 
 
 def _adopt(_client: Client, netlink: Netlink) -> _ContainerTable:
