@@ -4,23 +4,27 @@ A restarted router knows nothing of the other hosts at first. A controller that 
 backends, names or egress clients from the kernel. So it leaves the kernel state alone until `Synced` is set.
 """
 
+from collections.abc import Callable
+
 import trio
 
 from weave.controllers.component import Component
 from weave.names import PeerName
 
 CATCH_UP_S = 1.0
-"""The gossip of all peers arrives within this time after the first connection."""
+"""The time after the first connection in which the other peers connect, and the anti-entropy exchanges start."""
+POLL_S = 0.1
 SYNC_TIMEOUT_S = 10.0
-"""If no peer connects within this time, the router continues with the state that it has."""
+"""If the sync is not complete within this time, the router continues with the state that it has."""
 
 
 class Synced:
-    """An event that is set `CATCH_UP_S` after the first peer is reachable, or `SYNC_TIMEOUT_S` after start-up."""
+    """An event that is set when the first gossip exchanges have ended, or `SYNC_TIMEOUT_S` after start-up."""
 
-    def __init__(self, local_peer: PeerName, *, expects_peers: bool) -> None:
+    def __init__(self, local_peer: PeerName, *, expects_peers: bool, is_exchanging: Callable[[], bool] = bool) -> None:
         """A host without configured or stored peers (`expects_peers` is false) counts as synced immediately."""
         self._local_peer = local_peer
+        self._is_exchanging = is_exchanging
         self._has_peer = trio.Event()
         self._event = trio.Event()
         if not expects_peers:
@@ -54,4 +58,6 @@ class Synced:
         with trio.move_on_after(SYNC_TIMEOUT_S):
             await self._has_peer.wait()
             await trio.sleep(CATCH_UP_S)
+            while self._is_exchanging():  # noqa: ASYNC110 - the mesh core has no event for this
+                await trio.sleep(POLL_S)
         self._event.set()

@@ -115,7 +115,9 @@ class RecordStore:
         self.joined = JoinedNames(self.domain, has_fallback=has_fallback)
         """The names of the joined clusters. Call `joined_changed` after a change."""
         self.is_syncing = QueryHook[[], bool]()
-        """Returns whether a restarted router is still waiting for the names of the joined clusters."""
+        """Returns whether a restarted router is still waiting for the names of other hosts or of joined clusters."""
+        self.is_outdated = QueryHook[[], bool]()
+        """Returns whether answers may be wrong until the first sync, because the state file was restored or lost."""
         self._qualified_apex: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._me = me
@@ -269,6 +271,8 @@ class RecordStore:
             return _localhost(qtype)
         result = self._lookup_kubernetes(name, qtype)
         if result.outcome is LookupOutcome.FOREIGN and name[-len(self.apex) :] == self.apex:
+            if any(self.is_outdated.all()):
+                return LookupResult(LookupOutcome.SERVFAIL)
             result = self._lookup_in_zone(name, self.apex, qtype)
         elif result.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
             return self._lookup_reverse(name, qtype)

@@ -97,6 +97,10 @@ class MeshStatus:
         """Return whether the state file lists discovered peers, which this peer dials after a restart."""
         return bool(self._planner.peers_to_store())
 
+    def is_exchanging(self) -> bool:
+        """Return whether this peer waits for an anti-entropy exchange in any gossip channel."""
+        return any(anti_entropy.is_exchanging for anti_entropy in self._gossip.anti_entropy.values())
+
     def unicast_routes(self) -> list[UnicastRoute]:
         """Return the next hop to every reachable peer."""
         return self._network.unicast_routes()

@@ -35,6 +35,7 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RangeWatch
 from weave.controllers.containers.remote_endpoints import Announced, AnnouncedAddresses, RemoteEndpoints, addresses_in
+from weave.controllers.containers.removed_names import RemovedNames
 from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.controllers.disk import Disk, Persister
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
@@ -270,7 +271,14 @@ class Controllers:
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
-        self.name_registrar = NameRegistrar(store=store, mesh=self.mesh, record_store=self.record_store, me=me)
+        self.name_registrar = NameRegistrar(
+            store=store,
+            mesh=self.mesh,
+            record_store=self.record_store,
+            me=me,
+            removed=RemovedNames(settings.socket),
+            is_restored=state.is_copied,
+        )
         self.endpoint_publisher = EndpointPublisher(self.mesh, me)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         self.exposure = HostExposure(
@@ -296,7 +304,7 @@ class Controllers:
         self.expects_peers = (
             bool(self.targets) or self.mesh.core.has_stored_peers() or isinstance(settings.ipalloc_init, Rejoin)
         )
-        self.synced = Synced(me, expects_peers=self.expects_peers)
+        self.synced = Synced(me, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_exchanging)
         self.name_servers = (
             None
             if self.record_store is None
@@ -304,6 +312,11 @@ class Controllers:
                 settings, self.record_store, self.mesh, me, self.link_manager.reachable_endpoints, self.synced
             )
         )
+        if self.record_store is not None:
+            self.record_store.is_syncing.subscribe(lambda: not self.synced.is_set())
+            # Without its state, a host of a joined cluster would resolve local names to other clusters.
+            is_outdated = state.is_copied or (state.is_new and settings.cluster is not None)
+            self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_set())
         self.leases = Leases(store, self.address_manager)
         self.range_watch = RangeWatch(datapath, ranges, self.address_manager.held)
         self.spool = Spool(settings.socket.parent / spool.DIRECTORY)

@@ -15,6 +15,7 @@ from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import MODE_SLEEVE, Report
 from weave.config.settings import Settings
 from weave.controllers.cni.server import CniServer
+from weave.controllers.mirrored_store import MirroredStore
 from weave.defaults import NPC_SOCKET_NAME
 from weave.dns.labels import reverse_of
 from weave.features.diagnosis.controller import LazyDiagnosis
@@ -70,7 +71,8 @@ class RouterFeatures(Controllers):
         prover: VxlanProber,
     ) -> None:
         super().__init__(settings, state, store, datapath, psks, secure, prover)
-        self.networks = Networks(self.disk, self.mesh, self.me)
+        self.mirrored_disk = MirroredStore(self.disk, settings.socket, is_outdated=state.is_copied or state.is_new)
+        self.networks = Networks(self.mirrored_disk, self.mesh, self.me)
         self.isolation = NetworkIsolation(
             self.networks, self.containers, settings.bridge, datapath.bridge_mac, lambda: self.exposure.exposed_subnets
         )
@@ -82,6 +84,7 @@ class RouterFeatures(Controllers):
             self.exposure,
             self.synced,
             lambda: [*self.endpoint_publisher.local(), *self.link_manager.endpoints()],
+            drain_store=self.mirrored_disk,
         )
         self.services = Services(
             settings,
@@ -219,7 +222,7 @@ class RouterFeatures(Controllers):
             self.me,
             self.revocation_gate,
             [self.mesh, *filter(None, [self.inter_cluster])],
-            self.disk,
+            self.mirrored_disk,
             Tunnels(self.link_manager.set_psks, self.link_manager.remove_unknown),
             hosts=KnownHosts(self._known_hosts, self.clusters.identity_of, self.clusters.is_joining),
             previous_passwords=self.settings.previous_passwords,

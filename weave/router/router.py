@@ -22,8 +22,10 @@ from weave.api.server.operations import Operation
 from weave.api.server.serve import serve, serve_public
 from weave.config.open_ports import open_ports
 from weave.config.settings import Settings
+from weave.controllers import mirrored_store
 from weave.controllers.cni import spool
 from weave.controllers.containers.records import grants_of, read_attachments
+from weave.controllers.containers.removed_names import RemovedNames
 from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError
@@ -84,6 +86,8 @@ async def wipe(
     remove_kept_vips()
     flows_file(settings.socket).unlink(missing_ok=True)
     RuntimeCopies(settings.socket).wipe()
+    RemovedNames(settings.socket).wipe()
+    RuntimeCopies(settings.socket, mirrored_store.DIRECTORY).wipe()
     spool.remove(settings.socket.parent)
     await roll_back(journal_file(settings.database))
 

@@ -103,6 +103,11 @@ class SelfState:
     earlier_network: str = ""
     """The evidence that this host has lost an earlier state file; empty if there was none."""
 
+    @property
+    def is_new(self) -> bool:
+        """Return whether this is the first start with this state file."""
+        return self.incarnation == 1
+
 
 async def load_self(store: Store, database: Path | None = None, evidence: str = "") -> SelfState:
     """Load or create the local identity, increment the incarnation number, and store both.

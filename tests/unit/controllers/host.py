@@ -26,6 +26,7 @@ from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
+from weave.controllers.containers.removed_names import RemovedNames
 from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
@@ -272,7 +273,14 @@ async def fake_router(
         RemoteEndpoints(lambda: remote),
     )
     record_store = RecordStore(me=ME, ranges=[RANGE])
-    names = NameRegistrar(store=store, mesh=mesh, record_store=record_store, me=ME)  # type: ignore[arg-type]
+    names = NameRegistrar(
+        store=store,
+        mesh=mesh,  # type: ignore[arg-type]
+        record_store=record_store,
+        me=ME,
+        removed=RemovedNames(copies.directory),
+        is_restored=is_restored,
+    )
     endpoint_publisher = EndpointPublisher(mesh, ME)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         await nursery.start(service.run)

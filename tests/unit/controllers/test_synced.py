@@ -36,3 +36,11 @@ async def test_time_of_the_sync(
     assert not synced.is_set()
     await synced.wait()
     assert trio.current_time() == synced_at
+
+
+@pytest.mark.parametrize(("exchange_s", "expected_s"), [(4.0, 4.0), (60.0, SYNC_TIMEOUT_S)])
+async def test_a_slow_exchange_delays_the_sync_up_to_the_timeout(autojump_clock, exchange_s, expected_s):
+    synced = Synced(ME, expects_peers=True, is_exchanging=lambda: trio.current_time() < exchange_s)
+    synced.set_connected()
+    await synced.run()
+    assert trio.current_time() == pytest.approx(expected_s, abs=0.2)

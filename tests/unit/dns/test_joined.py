@@ -98,3 +98,12 @@ def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
     assert rcodes() == {expected}
     syncing[0] = False
     assert "SERVFAIL" not in rcodes()
+
+
+def test_records_of_a_restored_state_file_get_servfail_until_the_router_has_synced() -> None:
+    record_store = west()
+    outdated = [True]
+    record_store.is_outdated.subscribe(lambda: outdated[0])
+    assert answer(record_store, "web") == "SERVFAIL"
+    outdated[0] = False
+    assert answer(record_store, "web") == "10.32.0.1"

@@ -12,6 +12,7 @@ from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
 from weave.api.errors import FeatureOff
 from weave.controllers.component import Component
+from weave.controllers.containers.removed_names import RemovedNames
 from weave.dns import RecordStore
 from weave.dns.labels import registered_name
 from weave.mesh.gossip.entries import ChannelChange
@@ -27,7 +28,19 @@ SHARED_SUFFIX = ":pod"
 class NameRegistrar:
     """Publishes local DNS records in the gossip channel `dns`, and adds all peers' records to the record store."""
 
-    def __init__(self, *, store: Store, mesh: MeshService, record_store: RecordStore | None, me: PeerName) -> None:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        mesh: MeshService,
+        record_store: RecordStore | None,
+        me: PeerName,
+        removed: RemovedNames,
+        is_restored: bool,
+    ) -> None:
+        """`is_restored` means that the state file is a backup, which may have names that were removed since."""
+        self._removed = removed
+        self._is_restored = is_restored
         self._store = store
         self._mesh = mesh
         self._record_store = record_store
@@ -60,6 +73,8 @@ class NameRegistrar:
 
     async def recover(self) -> None:
         """Publish the stored names again after a restart."""
+        if self._is_restored and self._removed.keys:
+            await self._store.commit([Delete(TABLE, key) for key in self._removed.keys])
         for key, value in sorted((await self._store.read(TABLE)).items()):
             self._publish(key, value)
 
@@ -120,6 +135,7 @@ class NameRegistrar:
         keys = self._record_store.remove(container, fqdn, address)
         if keys:
             await self._store.commit([Delete(TABLE, key) for key in keys])
+            self._removed.add(keys)
         for key in keys:
             self._publish(key, None)
 
@@ -137,6 +153,7 @@ class NameRegistrar:
             self._registered.discard(key)
         else:
             self._registered.add(key)
+            self._removed.discard(key)
         if self._record_store is not None:
             self._record_store.entries_changed([(self._me, key, value)])
         self._mesh.publish(CHANNEL, key, value)

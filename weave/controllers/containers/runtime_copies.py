@@ -27,8 +27,8 @@ MAX_FILE_BYTES = 1 << 20
 class RuntimeCopies:
     """A directory with one checksummed file for each key."""
 
-    def __init__(self, control_socket: Path) -> None:
-        self.directory = control_socket.with_name("attachments")
+    def __init__(self, control_socket: Path, name: str = "attachments") -> None:
+        self.directory = control_socket.parent / name
 
     def read(self) -> list[bytes]:
         """Return the values of all intact copies."""

@@ -33,6 +33,8 @@ class Vips:
         exposure: HostExposure,
         synced: Synced,
         endpoints: Callable[[], Iterable[Endpoint]],
+        *,
+        drain_store: Store,
     ) -> None:
         self.controller = VipController(settings, mesh, me, exposure, synced)
         self.dnat = DnatController(settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints)
@@ -47,7 +49,7 @@ class Vips:
         )
         for source in ("services", "kubernetes"):
             self.controller.require(source, self.dnat.reconciler)
-        self.drain = HostDrain(store, self.controller, settings.nickname)
+        self.drain = HostDrain(drain_store, self.controller, settings.nickname)
         self.components = (
             self.drain.component,
             self.controller.handover.component,

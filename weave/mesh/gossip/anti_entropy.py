@@ -102,6 +102,11 @@ class AntiEntropy:
             self._waiting[connection.conn] = connection
         return started
 
+    @property
+    def is_exchanging(self) -> bool:
+        """Return whether an exchange that this peer needs is running or queued."""
+        return bool(self._initiated or self._waiting)
+
     def drop(self, conn: int) -> None:
         """Discard the anti-entropy state of a closed connection."""
         for memory in (self._initiated, self._answering, self._backoffs, self._waiting):

@@ -1,6 +1,7 @@
 """Running containers keep their records whatever happens to the state file, or their labels are marked unknown."""
 
 from dataclasses import replace
+from ipaddress import ip_address
 
 import pytest
 
@@ -142,3 +143,16 @@ async def test_containers_attach_if_the_copy_cannot_be_written(start):
         await host.containers.attach(labelled("blue", "db"))
     async with start(host.store) as host:
         assert labels_of(host) == [{"app": "db"}]
+
+
+@pytest.mark.parametrize("is_added_again", [False, True])
+async def test_a_restore_revives_no_removed_name(start, is_added_again):
+    address = ip_address("192.0.2.1")
+    async with start(SlowStore()) as host:
+        await host.name_registrar.add("weave:extern", "printer", address)
+        backup = await backup_of(host.store)
+        await host.name_registrar.remove(None, "printer", None)
+        if is_added_again:
+            await host.name_registrar.add("weave:extern", "printer", address)
+    async with start(backup, is_restored=True) as host:
+        assert host.name_registrar.resolve("printer") == ([address] if is_added_again else [])

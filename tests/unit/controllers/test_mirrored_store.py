@@ -1,0 +1,29 @@
+"""Mirrored rows outlast a restored or deleted state file, and never override an intact state file."""
+
+from pathlib import Path
+
+import pytest
+
+from store import MemoryStore
+from store.changes import Delete, Put
+from weave.controllers.mirrored_store import MirroredStore
+
+TABLE = "router.networks"
+
+
+@pytest.mark.parametrize(
+    ("is_outdated", "expected"), [(True, {b"changed": b"new", b"added": b""}), (False, {b"changed": b"old"})]
+)
+async def test_the_mirror_repairs_only_an_outdated_state_file(
+    tmp_path: Path, is_outdated: bool, expected: dict[bytes, bytes]
+) -> None:
+    socket = tmp_path / "weave.sock"
+    mirrored = MirroredStore(MemoryStore(), socket, is_outdated=False)
+    await mirrored.commit([Put(TABLE, b"changed", b"new"), Put(TABLE, b"added", b""), Put(TABLE, b"deleted", b"")])
+    await mirrored.commit([Delete(TABLE, b"deleted")])
+    other_file = MemoryStore()
+    await other_file.commit([Put(TABLE, b"changed", b"old")])
+
+    assert await MirroredStore(other_file, socket, is_outdated=is_outdated).read(TABLE) == expected
+    assert await other_file.read(TABLE) == expected
+    assert await MirroredStore(MemoryStore(), socket, is_outdated=True).read(TABLE) == expected

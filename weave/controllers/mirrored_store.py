@@ -1,0 +1,54 @@
+"""Mirror small tables of the state file in the runtime directory, so that their rows outlast the loss of that file.
+
+Use the mirror for rows whose absence would open the network, such as an isolated subnet or a revocation. After the
+state file was restored or deleted, the mirrored rows are added to it. Otherwise the state file takes precedence,
+because an earlier release may have changed the file during a rollback.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from store import Store
+from store.changes import Change, Put
+from weave.controllers.containers.runtime_copies import RuntimeCopies
+from weave.wire import expect_bytes, expect_list, pack, unpack
+
+DIRECTORY = "tables"
+
+
+class MirroredStore:
+    """A `Store` that keeps a runtime copy of each row. Each table must be read before it is changed."""
+
+    def __init__(self, store: Store, control_socket: Path, *, is_outdated: bool) -> None:
+        """`is_outdated` means that the state file is new or a backup."""
+        self._store = store
+        self._control_socket = control_socket
+        self._is_outdated = is_outdated
+
+    async def read(self, table: str) -> dict[bytes, bytes]:
+        """Return all rows of the table, and make the state file and the mirror equal."""
+        copies = self._copies(table)
+        if self._is_outdated and (mirrored := [_decode(table, value) for value in copies.read()]):
+            await self._store.commit(mirrored)
+        rows = await self._store.read(table)
+        copies.retain(rows)
+        for key, value in rows.items():
+            copies.write(key, pack([key, value]))
+        return rows
+
+    async def commit(self, changes: Sequence[Change]) -> None:
+        """Store all changes or none, and then mirror them."""
+        await self._store.commit(changes)
+        for change in changes:
+            if isinstance(change, Put):
+                self._copies(change.table).write(change.key, pack([change.key, change.value]))
+            else:
+                self._copies(change.table).delete(change.key)
+
+    def _copies(self, table: str) -> RuntimeCopies:
+        return RuntimeCopies(self._control_socket, f"{DIRECTORY}/{table}")
+
+
+def _decode(table: str, copy: bytes) -> Put:
+    key, value = (expect_bytes(field, "a mirrored row") for field in expect_list(unpack(copy), "a row", size=2))
+    return Put(table, key, value)
