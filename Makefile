@@ -79,6 +79,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system --seed $(SEED) --check-all
 	@$(PY) -m tests.system --seed $(SEED) --soak $(SOAK_EVENTS)
 	@$(PY) -m tests.system --seed $(SEED) --chaos $(CHAOS_ROUNDS)
+	@$(PY) -m tests.system.properties --seed $(SEED) --seeds 20
 	@$(PY) -m tests.system.churn
 	@$(PY) -m tests.system.healthy
 
