@@ -85,6 +85,7 @@ class RouterFeatures(Controllers):
             self.synced,
             lambda: [*self.endpoint_publisher.local(), *self.link_manager.endpoints()],
             drain_store=self.mirrored_disk,
+            attachments=self.containers.attachments,
         )
         self.services = Services(
             settings,

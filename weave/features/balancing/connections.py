@@ -136,6 +136,14 @@ class BackendTracker:
                 self._former[frontend] = targets - gone
         self._former = {frontend: targets for frontend, targets in self._former.items() if targets}
 
+    def forget(self, idle: Collection[IPAddress]) -> None:
+        """Forget the former backends at these addresses, because they have no open connections."""
+        remaining = {
+            frontend: frozenset(target for target in targets if target.address not in idle)
+            for frontend, targets in self._former.items()
+        }
+        self._former = {frontend: targets for frontend, targets in remaining.items() if targets}
+
     def take_scan(self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool) -> PoolSnapshot | None:
         """Return a snapshot of the pools and containers for the next conntrack scan, and clear the pending changes.
 

@@ -10,6 +10,7 @@ from dataclasses import replace
 import trio
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_IDENT
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
@@ -20,6 +21,7 @@ from weave.features.balancing.host_table import HostTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
 from weave.features.balancing.slots import assign_all
 from weave.features.vip.controller import VipController
+from weave.features.vip.former_backends import connected_backends
 from weave.features.vip.relay import find_relays, relay_tables
 from weave.features.vip.return_path import UnreachableHosts
 from weave.features.vip.ruleset import MAX_NEXT_HOPS, OVERFLOW, ReturnPath, new_backends, return_path_tables
@@ -40,6 +42,8 @@ from weave.system.reconciler import Reconciler
 DEBOUNCE_S = 0.01
 RELAY_DEBOUNCE_S = 0.2
 """The relay is needed only after a fault, so its updates may wait for more changes."""
+FORMER_CHECK_S = 10.0
+"""How often former backends are checked for open connections. Other hosts stop using a backend within this time."""
 IMPACT = "external IPs do not work on this host"
 
 
@@ -54,6 +58,7 @@ class DnatController:
         me: PeerName,
         vips: VipController,
         endpoints: Callable[[], Iterable[Endpoint]],
+        attachments: Callable[[], Iterable[ContainerAttachment]] = tuple,
     ) -> None:
         """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts."""
         self._ranges = tuple(ranges)
@@ -62,6 +67,11 @@ class DnatController:
         self._me = me
         self._vips = vips
         self._endpoints = endpoints
+        self._attachments = attachments
+        self._were_idle: set[IPAddress] = set()
+        """The former backends that had no open connections at the last check."""
+        self._idle: set[IPAddress] = set()
+        """The former backends that the next reconcile removes from the return path."""
         self.on_vips = Hook[[frozenset[IPAddress]]]()
         """Called with all external IPs when a frontend is added or removed."""
         self._registry = PoolRegistry()
@@ -90,6 +100,12 @@ class DnatController:
         self._conntrack = Reconciler(
             "vip-conntrack", self._update_conntrack, impact="connections to removed backends of external IPs may hang"
         )
+        self._former_check = Reconciler(
+            "vip-former-backends",
+            self._find_idle_backends,
+            impact="former backends of external IPs stay in the nftables tables",
+            debounce_s=FORMER_CHECK_S,
+        )
         vips.subscribe(self._owners_changed)
         vips.handover.on_incoming.subscribe(self._dnat.await_handover)
 
@@ -100,7 +116,14 @@ class DnatController:
             name="external IPs",
             peers_changed=self._peers_changed,
             containers_changed=self.containers_changed,
-            tasks=(self._dnat.run, self._return_path.run, self._relay.run, self.reconciler.run, self._conntrack.run),
+            tasks=(
+                self._dnat.run,
+                self._return_path.run,
+                self._relay.run,
+                self.reconciler.run,
+                self._conntrack.run,
+                self._former_check.run,
+            ),
             channels={ENDPOINTS: self._endpoints_changed},
             warnings=self._warnings,
         )
@@ -164,9 +187,12 @@ class DnatController:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
         pools = self._registry.pools
         changed = {*changes, *self._backends.former}
+        self._backends.forget(self._idle)
+        self._idle = set()
         self._backends.update(changes)
         if self._backends.former:
             self._backends.prune(self._container_addresses())
+            self._former_check.trigger()
         members = {} if self._path is None else dict(self._path.members)
         for frontend in changed:
             if frontend in pools:
@@ -231,6 +257,18 @@ class DnatController:
                 f"the return path of external IPs is full (limit: {MAX_NEXT_HOPS} connections), so new connections to "
                 "this host's backends fail; run backends on more hosts, or add the service with --near"
             )
+
+    async def _find_idle_backends(self) -> None:
+        """Request the removal of the former backends that had no connections at two consecutive checks."""
+        former = dict(self._backends.former)
+        idle = {target.address for targets in former.values() for target in targets}
+        if idle:
+            idle -= await connected_backends(former, self._attachments())
+            self._former_check.trigger()
+        self._idle = idle & self._were_idle
+        self._were_idle = idle - self._idle
+        if self._idle:
+            self.reconciler.trigger()
 
     def _container_addresses(self) -> Collection[IPAddress]:
         return {address.ip for endpoint in self._endpoints() for address in endpoint.addresses}

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from store import Store
 from weave.addresses import IPAddress
+from weave.api.control import ContainerAttachment
 from weave.config.settings import Settings
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.synced import Synced
@@ -35,9 +36,12 @@ class Vips:
         endpoints: Callable[[], Iterable[Endpoint]],
         *,
         drain_store: Store,
+        attachments: Callable[[], Iterable[ContainerAttachment]],
     ) -> None:
         self.controller = VipController(settings, mesh, me, exposure, synced)
-        self.dnat = DnatController(settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints)
+        self.dnat = DnatController(
+            settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints, attachments
+        )
         reply_routes = ReplyRoutes(settings.bridge, [peer.address for peer in settings.bgp])
         self.dnat.on_vips.subscribe(reply_routes.set_vips)
         self.load_balancers = LoadBalancers(
