@@ -10,6 +10,7 @@ from weave.api.legacy_text import read_errors
 from weave.api.server.operations import Operation
 from weave.controllers.component import Component
 from weave.controllers.links.link_manager import PROVES
+from weave.controllers.names import former_addresses
 from weave.features.clusters import routes as cluster_routes
 from weave.features.docker import routes as docker_routes
 from weave.features.egress import routes as egress_routes
@@ -37,6 +38,7 @@ def _base_components(router: RouterFeatures, host_lock: Component) -> list[Compo
         ),
         router.encryption_component,
         router.ipam_component,
+        former_addresses.cleanup_component(router.settings),
         None if router.name_servers is None else router.name_servers.component,
         Component(name="mesh", tasks=(router.mesh.run,), metrics=partial(mesh_metrics, router.mesh)),
         Component(name="announcements", tasks=(router.endpoint_publisher.reconciler.run,)),

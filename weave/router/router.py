@@ -27,6 +27,7 @@ from weave.controllers.cni import spool
 from weave.controllers.containers.records import grants_of, read_attachments
 from weave.controllers.containers.removed_names import RemovedNames
 from weave.controllers.containers.runtime_copies import RuntimeCopies
+from weave.controllers.names import former_addresses
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError
 from weave.features.flows.collector import flows_file
@@ -87,7 +88,8 @@ async def wipe(
     flows_file(settings.socket).unlink(missing_ok=True)
     RuntimeCopies(settings.socket).wipe()
     RemovedNames(settings.socket).wipe()
-    RuntimeCopies(settings.socket, mirrored_store.DIRECTORY).wipe()
+    for directory in (mirrored_store.DIRECTORY, former_addresses.DIRECTORY):
+        RuntimeCopies(settings.socket, directory).wipe()
     spool.remove(settings.socket.parent)
     await roll_back(journal_file(settings.database))
 

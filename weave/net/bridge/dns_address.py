@@ -100,5 +100,15 @@ class DnsAddresses:
                     raise NetlinkFailure(f"add {address} to the bridge {self._bridge}", error.code, error.reason)
 
 
+def remove_from_bridge(bridge: str, addresses: Sequence[IPAddress]) -> None:
+    """Remove DNS server IPs from the bridge, if it has them."""
+    with Netlink() as netlink:
+        index = read_link(netlink.query(messages.get_link(bridge), f"find the bridge {bridge}")).index
+        for error in netlink.run_all([messages.delete_address(index, _host_address(address)) for address in addresses]):
+            if error.code != errno.EADDRNOTAVAIL:
+                address = addresses[error.index]
+                raise NetlinkFailure(f"remove {address} from the bridge {bridge}", error.code, error.reason)
+
+
 def _host_address(address: IPAddress) -> IPInterface:
     return parse_interface(f"{address}/{address.max_prefixlen}")

@@ -1,0 +1,34 @@
+"""Remove what an earlier router process has set up for `--dns-address` IPs that are no longer configured.
+
+Those IPs and their nftables table stay when the router stops, so that DNS fails over. The kernel does not show which
+addresses of the bridge they are, so the router lists them in the runtime directory.
+"""
+
+from functools import partial
+
+from weave.addresses import parse_address
+from weave.config.settings import Settings
+from weave.controllers.component import Component
+from weave.controllers.containers.runtime_copies import RuntimeCopies
+from weave.net.bridge.dns_address import remove_from_bridge
+from weave.nft.hooks import DNS
+from weave.nft.runner import remove
+
+DIRECTORY = "dns-addresses"
+
+
+def cleanup_component(settings: Settings) -> Component:
+    """Return the start-up step that removes the former IPs. List it before the components that read the bridge."""
+    return Component(name="former DNS addresses", recover=partial(_clean_up, settings))
+
+
+async def _clean_up(settings: Settings) -> None:
+    copies = RuntimeCopies(settings.socket, DIRECTORY)
+    configured = [] if settings.no_dns else [str(address).encode() for address in settings.dns_addresses]
+    if former := [parse_address(text.decode()) for text in copies.read() if text not in configured]:
+        remove_from_bridge(settings.bridge, former)
+    if not configured:
+        await remove([DNS])
+    copies.retain(configured)
+    for text in configured:
+        copies.write(text, text)
