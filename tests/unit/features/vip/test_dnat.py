@@ -1,6 +1,6 @@
 """The DNAT tables follow failed hosts, and survive a restart of the router."""
 
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 from types import SimpleNamespace
 
 import pytest
@@ -15,10 +15,12 @@ from weave.features.vip import dnat
 from weave.features.vip.controller import VipController
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import Claim
+from weave.features.vip.former_backends import local_ports
 from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
+from weave.net import Endpoint
 from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
 from weave.nft.table import TableSchema
@@ -42,7 +44,8 @@ class Host:
             SimpleNamespace(on_addresses=Hook()),
             Synced(self.me, expects_peers=False),
         )
-        self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, list)
+        self.endpoints: list[Endpoint] = []
+        self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, self.endpoints.copy)
 
     async def start(self, nursery: trio.Nursery) -> None:
         for task in self.dnat.component.tasks:
@@ -87,3 +90,32 @@ async def test_existing_tables_stay_until_every_source_has_reported(
     assert await host.transactions() == []
     host.dnat.set_ready("services")
     assert "delete table inet weave_outside\n" in "".join(await host.transactions())
+
+
+async def test_a_former_backend_leaves_the_return_path_with_its_last_connection(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    former = ip_address("10.32.0.1")
+    connected = {former}
+
+    async def connected_backends(*_args: object) -> set[object]:
+        return set(connected)
+
+    monkeypatch.setattr(dnat, "connected_backends", connected_backends)
+    host = Host(monkeypatch)
+    host.endpoints.append(Endpoint("02:00:00:00:01:01", (ip_interface(f"{former}/12"),), "web", "ethwe", None))
+    await host.start(nursery)
+    host.dnat.set_pools("test", POOLS)
+    await host.transactions()
+    host.dnat.set_pools("test", dict.fromkeys(POOLS, Pool(())))
+    await host.transactions()
+    await trio.sleep(5 * dnat.FORMER_CHECK_S)
+    assert not await host.transactions()
+    connected.clear()
+    await trio.sleep(2 * dnat.FORMER_CHECK_S)
+    assert await host.transactions()
+
+
+def test_listening_and_closed_sockets_are_no_connections() -> None:
+    rows = [f"0: 0100200A:{port:04X} 0200200A:9C40 {state}" for port, state in ((80, "01"), (81, "0A"), (82, "06"))]
+    assert local_ports("\n".join(["sl local_address rem_address st", *rows])) == {80}
