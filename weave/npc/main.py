@@ -18,9 +18,10 @@ import trio
 
 from weave import logs
 from weave.errors import EnvironmentFailure, LocalError
-from weave.nft.hooks import HTTP_PROXY, OWN, STEERING, UNSTEERED
+from weave.nft.hooks import OWN, STEERING, UNSTEERED
 from weave.nft.runner import remove, require_nft
 from weave.npc.controller import Controller
+from weave.npc.http.host import delete_port
 from weave.npc.http.sidecar import wait_for_requests
 from weave.npc.kernel import nft
 from weave.npc.kernel.enforcer import EnforcerOptions
@@ -32,7 +33,6 @@ from weave.npc.ruleset.nft_text import empty_text
 from weave.npc.source.directory import DirectorySource
 from weave.npc.source.store import Source
 from weave.system import process
-from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, notify, ping_watchdog
 
 log = logging.getLogger("weave.npc")
@@ -111,8 +111,7 @@ async def wipe(settings: ControllerSettings) -> None:
         )
     await nft.load(empty_text())
     await remove((STEERING, UNSTEERED, OWN))
-    if HTTP_PROXY in (name for _, name in socket.if_nameindex()):  # the proxy exits when its port is deleted
-        await run_program(["ip", "link", "delete", HTTP_PROXY], b"", None, "install iproute2")
+    await delete_port()
     try:
         domains_file(settings).unlink(missing_ok=True)
     except OSError as exc:

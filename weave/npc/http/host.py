@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -77,3 +78,9 @@ async def list_links(*which: str) -> Sequence[Mapping[str, Any]]:
         return [link for link in json.loads(response.stdout or b"[]") if link]
     except ValueError as exc:
         raise EnvironmentFailure("cannot parse the output of `ip -j link`; install a newer iproute2") from exc
+
+
+async def delete_port() -> None:
+    """Delete the proxy's bridge port, if it exists. A running proxy then exits."""
+    if HTTP_PROXY in (name for _, name in socket.if_nameindex()):
+        await run_program(["ip", "link", "delete", HTTP_PROXY], b"", None, "install iproute2")

@@ -28,7 +28,7 @@ from weave.npc.endpoints import RouterEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, configuration
 from weave.npc.http.control import ProxyControl
 from weave.npc.http.denial_log import DeniedRequest, read_denials
-from weave.npc.http.host import is_privileged, list_links, require_programs, require_steering
+from weave.npc.http.host import delete_port, is_privileged, list_links, require_programs, require_steering
 from weave.npc.http.maps import Maps, as_mapping, latest_generation, map_text, maps_of, update_steps
 from weave.npc.http.namespace import DENIAL_LOG, FILES_DIRECTORY, PID, WATCHDOG_PID, start_proxy, wait_for_exit
 from weave.npc.http.sidecar import request_proxy
@@ -267,6 +267,7 @@ class HttpProxy:
         await self._kill()
         if not self._is_retired:
             raise EnvironmentFailure(self._failure or f"the HTTP proxy exited: {self._last_log_line()}; restarting it")
+        await delete_port()  # closed sockets can keep the proxy's namespace alive for minutes
 
     async def adopt(self) -> None:
         """Adopt the previous controller process's proxy. Kill that proxy if its configuration is outdated."""
