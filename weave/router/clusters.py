@@ -44,6 +44,8 @@ class JoinedClusters:
         """Counts the changes of the endpoints of other clusters."""
         self.base_components: list[Component] = []
         self.components: list[Component] = []
+        self.cleanup_components: list[Component] = []
+        """List these after the link manager, which must first adopt the links of the previous router process."""
         self.route_components: list[Component] = []
         """List these before the services: a new container needs its routes before its load balancer table."""
         if router.settings.cluster is not None:
@@ -57,9 +59,14 @@ class JoinedClusters:
             from weave.features.clusters.cleanup import cleanup_component
             from weave.features.exports import cleanup
 
-            self.components = [
+            self.cleanup_components = [
                 cleanup.cleanup_component(_clusterset_ips(router), router.disk),
-                cleanup_component(_cluster_routes(router), router.disk, state.inter_cluster_rows),
+                cleanup_component(
+                    _cluster_routes(router),
+                    router.disk,
+                    state.inter_cluster_rows,
+                    partial(router.link_manager.remove_other_clusters, router.settings.ipalloc_range),
+                ),
             ]
 
     def reports(self) -> list[ClusterReport]:

@@ -71,6 +71,7 @@ def _other_components(router: RouterFeatures) -> list[Component]:
         router.podman.component,
         *router.clusters.components,
         router.link_manager.component,
+        *router.clusters.cleanup_components,
         Component(name="proof of plain VXLAN", tasks=(router.prover.run,), features={PROVES: True}),
         router.direct_component,
         router.multicast.component,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPNetwork
 from weave.controllers.links.underlay import LinkDecision
 from weave.names import PeerName
 from weave.net import Endpoint, Remote
@@ -65,6 +65,13 @@ class AdoptedEntries:
         An entry may point to a link's peer, underlay address or VTEP.
         """
         self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
+
+    def drop_outside(self, ranges: Sequence[IPNetwork]) -> None:
+        """Drop the entries of each host that has IPs, but none in these ranges: a host of another cluster."""
+        for destination, endpoints in list(self._entries.items()):
+            addresses = [address.ip for endpoint in endpoints for address in endpoint.addresses]
+            if addresses and not any(address in range_ for address in addresses for range_ in ranges):
+                del self._entries[destination]
 
     def deadline(self) -> float:
         """Return the time at which the next forwarding entries of the previous router process expire."""

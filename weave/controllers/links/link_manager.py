@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from weave.addresses import IPAddress, host_of, ip_address, ip_network, mac_bytes
+from weave.addresses import IPAddress, IPNetwork, host_of, ip_address, ip_network, mac_bytes
 from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import Settings
 from weave.controllers.component import Component
@@ -235,6 +235,12 @@ class LinkManager:
         self._adopted.keep_only(self.links)
         if self._secure is not None:
             await self._secure.remove_unknown()
+        await self._reconciler.reconcile_now()
+        await self._sleeve.take_over()
+
+    async def remove_other_clusters(self, ranges: Sequence[IPNetwork]) -> None:
+        """Remove the previous router process's links to hosts whose IPs are outside the local cluster's `ranges`."""
+        self._adopted.drop_outside(ranges)
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 

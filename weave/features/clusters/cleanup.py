@@ -1,5 +1,7 @@
 """Remove the routes and the registry of joined clusters after a router has restarted without `--cluster-name`."""
 
+from collections.abc import Awaitable, Callable
+
 from store import Store
 from store.changes import Delete
 from weave.controllers.component import Component
@@ -12,10 +14,13 @@ from weave.mesh.inter_cluster import InterClusterStore
 from weave.system.reconciler import Reconciler
 
 
-def cleanup_component(routes: ClusterRoutes, store: Store, stored: Tables) -> Component:
-    """Return the task that removes all routes to other clusters, and then deletes the stored inter-cluster state."""
+def cleanup_component(
+    routes: ClusterRoutes, store: Store, stored: Tables, remove_links: Callable[[], Awaitable[None]]
+) -> Component:
+    """Return the task that removes the links and routes to other clusters, and then the stored inter-cluster state."""
 
     async def clean_up() -> None:
+        await remove_links()
         await routes.reconciler.reconcile_now()
         if not routes.is_complete:
             raise EnvironmentFailure("the network namespace of a container is not accessible")
