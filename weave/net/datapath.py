@@ -228,6 +228,10 @@ class Datapath:
         """
         await self._overlay.set_remotes(remotes, accepted)
 
+    async def remove_sleeve(self) -> None:
+        """Remove the sleeve's TAP device, once no peer is reached through the sleeve."""
+        await self._overlay.remove_sleeve()
+
     async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the remote endpoints. An endpoint of an unknown peer gets no forwarding entry."""
         await self._overlay.set_endpoints(endpoints)

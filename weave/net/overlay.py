@@ -246,6 +246,15 @@ class Overlay:
             await self.firewall.table.apply()
             await self._program()
 
+    async def remove_sleeve(self) -> None:
+        """Remove the sleeve's TAP device. `set_remotes` creates the device again when a peer needs it."""
+        async with self._lock:
+            self._versions.discard(SLEEVE_VERSION)
+            if (device := devices.find_device(self._netlink, self._config.sleeve)) is not None:
+                self._remove([device])
+                self._reconcile_devices()
+                await self._program()
+
     async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the set of remote endpoints (overlay interfaces on other hosts), and update the kernel's entries."""
         async with self._lock:

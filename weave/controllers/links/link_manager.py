@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -81,6 +82,8 @@ MAX_BACKOFF_S = 2.0
 STARTING_S = 6.0
 """A new link without an answer is reported as starting for this time: the sleeve handshakes and measures first."""
 ENCRYPTED = "encrypted"
+SLEEVE_UNUSED_S = 30.0
+"""The sleeve process and its device are removed after this time without a peer. A flapping link keeps them."""
 CAN_SLEEVE = "sleeve"
 CAN_VXLAN = "vxlan"
 CARRIES = "mtu"
@@ -155,6 +158,9 @@ class LinkManager:
         )
         self._has_drifted = False
         self._adopted = AdoptedEntries({}, now=0.0)
+        self._needed_sleeve = True
+        """Whether the last pass needed the sleeve. The previous router process may have needed it."""
+        self._sleeve_expiry = inf
         self._underlay: tuple[IPAddress, ...] = ()
         self._observed_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
@@ -247,7 +253,11 @@ class LinkManager:
     def _deadline(self) -> float:
         """Return the time of the next timer-driven reconciliation of the kernel state."""
         return min(
-            self._adopted.deadline(), self.mtu.deadline(), self._multicast.groups.deadline(), self._standby.deadline()
+            self._sleeve_expiry,
+            self._adopted.deadline(),
+            self.mtu.deadline(),
+            self._multicast.groups.deadline(),
+            self._standby.deadline(),
         )
 
     async def _watch_drift(self) -> None:
@@ -295,7 +305,8 @@ class LinkManager:
             )
             await self._datapath.set_remotes(remotes, accepted)
             await self._datapath.set_endpoints(endpoints)
-            self._configure_sleeve(remotes, endpoints)
+            has_peers = self._configure_sleeve(remotes, endpoints)
+            await self._expire_sleeve(is_needed=has_peers or any(remote.vtep is None for remote in remotes))
             self._prober.set_paths(self._paths_to_probe, self._datapath.mtu)
             if self.direct is not None:
                 self.direct.decide(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
@@ -344,8 +355,8 @@ class LinkManager:
         await self._secure.reconcile([*plain, *self._degraded.values()])
         return self._secure.accepted()
 
-    def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> None:
-        """Send the sleeve process its peers and the MACs reachable through each peer."""
+    def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> bool:
+        """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peers}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
         standby = self._standby_peers() & self._sleeve_peers.keys()
@@ -361,6 +372,20 @@ class LinkManager:
             for peer in sorted(peers | standby)
         ]
         self._sleeve.configure(desired, macs)
+        return bool(desired)
+
+    async def _expire_sleeve(self, *, is_needed: bool) -> None:
+        """End the sleeve process and remove its device, once no peer has needed them for `SLEEVE_UNUSED_S`."""
+        now = trio.current_time()
+        if is_needed:
+            self._sleeve_expiry = inf
+        elif self._needed_sleeve:
+            self._sleeve_expiry = now + SLEEVE_UNUSED_S
+        self._needed_sleeve = is_needed
+        if now >= self._sleeve_expiry:
+            if await self._sleeve.stop():
+                await self._datapath.remove_sleeve()
+            self._sleeve_expiry = inf
 
     def _standby_peers(self) -> frozenset[PeerName]:
         """Ask the chosen relay hosts to keep a sleeve session open, in case this host needs a relay.

@@ -13,7 +13,7 @@ from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S
-from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, STARTING_S, LinkManager
+from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, SLEEVE_UNUSED_S, STARTING_S, LinkManager
 from weave.controllers.links.linked_peers import LinkedPeers
 from weave.controllers.links.multicast import Multicast
 from weave.controllers.links.underlay import LinkCapabilities
@@ -81,9 +81,13 @@ class FakeDatapath:
         self.accepted: frozenset[object] = frozenset()
         self.error: str | None = None
         self.passes = 0
+        self.sleeve_removals = 0
 
     def adopted(self) -> dict[object, list[Endpoint]]:
         return self.inherited
+
+    async def remove_sleeve(self) -> None:
+        self.sleeve_removals += 1
 
     def adopted_sleeve(self) -> list[Endpoint]:
         return []
@@ -124,6 +128,9 @@ class FakeSleeve:
 
     async def find(self) -> PreviousConfig:
         return PreviousConfig()
+
+    async def stop(self) -> bool:
+        return True
 
     async def take_over(self) -> None:
         pass
@@ -247,6 +254,19 @@ async def test_a_link_uses_the_sleeve_while_its_vxlan_probes_fail(autojump_clock
         host.prober.failures.clear()
         await host.set_peers(h2())
         assert (host.modes, host.sleeve.peers) == ([MODE_VXLAN], [])
+
+
+async def test_the_sleeve_is_removed_only_after_a_time_without_peers(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        host.prober.failures[H2] = "no answer"
+        await host.set_peers(h2())
+        await trio.sleep(2 * SLEEVE_UNUSED_S)
+        host.prober.failures.clear()
+        await host.set_peers(h2())
+        await trio.sleep(SLEEVE_UNUSED_S / 2)
+        assert host.datapath.sleeve_removals == 0
+        await trio.sleep(3 * SLEEVE_UNUSED_S)
+        assert host.datapath.sleeve_removals == 1
 
 
 async def test_a_new_link_is_starting_for_a_few_seconds(autojump_clock: MockClock) -> None:

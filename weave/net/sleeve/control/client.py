@@ -83,6 +83,7 @@ class SleeveClient:
         self._peers: tuple[PeerConfig, ...] = ()
         self._macs: dict[bytes, str] = {}
         self._has_peers = trio.Event()
+        self._supervision = trio.CancelScope()
         self._outbox: list[Message] = []
         self._has_messages = trio.Event()
         self._connected = False
@@ -133,7 +134,25 @@ class SleeveClient:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until a peer is configured, then supervise and configure the sleeve process until cancelled."""
         task_status.started()
-        await self._has_peers.wait()
+        while True:
+            await self._has_peers.wait()
+            with trio.CancelScope() as self._supervision:
+                await self._supervise()
+
+    async def stop(self) -> bool:
+        """End the sleeve process until a peer is configured again. Return False for a standalone sleeve: it stays."""
+        if self._config.is_apart:
+            return False
+        if self._has_peers.is_set():
+            self._has_peers = trio.Event()
+            self._supervision.cancel()
+        self._disconnected()
+        self.failure = None
+        self._is_starting = False
+        await end_sleeve(self._config.socket)
+        return True
+
+    async def _supervise(self) -> None:
         wait_s = limits.RESTART_S
         while True:
             started_at = trio.current_time()
