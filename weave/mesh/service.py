@@ -147,6 +147,8 @@ class MeshService:
         self._logged: Counter[str] = Counter()
         """The refused entries that were logged already."""
         self._nursery: trio.Nursery | None = None
+        self._early_dials: list[Dial] = []
+        """The dials of stored peers that an entry published before `run` has triggered."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the mesh until cancelled; call `task_status.started` once other peers can connect."""
@@ -157,7 +159,7 @@ class MeshService:
                 nursery.start_soon(self._accept, listener)
             nursery.start_soon(self._run_timers)
             nursery.start_soon(self._watch_hosts)
-            self._apply(self.core.start(trio.current_time()))
+            self._apply([*self.core.start(trio.current_time()), *self._early_dials])
             task_status.started()
 
     def _open_listeners(self) -> Sequence[trio.SocketListener]:
@@ -220,6 +222,12 @@ class MeshService:
             self._perform(effect)
         self._timer.update()
 
+    def _start_dial(self, dial: Dial) -> None:
+        if self._nursery is None:
+            self._early_dials.append(dial)
+        else:
+            self._nursery.start_soon(self._dial, dial.target)
+
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Send(conn, message):
@@ -230,9 +238,8 @@ class MeshService:
                 link = self._links.get(conn)
                 if link is not None:
                     link.close(reason)
-            case Dial(target):
-                assert self._nursery is not None, "the core dials only while the service runs"
-                self._nursery.start_soon(self._dial, target)
+            case Dial():
+                self._start_dial(effect)
             case Changed(channel, changes):
                 self.on_changed(channel, changes)
             case Deliver(source, kind, payload):
