@@ -206,6 +206,17 @@ def is_unmasqueraded(subnets: Iterable[IPNetwork], entry: NatEntry) -> bool:
     return any((entry.client in subnet) != (entry.server in subnet) for subnet in subnets)
 
 
+def is_stale_masquerade(subnets: Iterable[IPNetwork], former: Iterable[IPNetwork], entry: NatEntry) -> bool:
+    """Return whether a flow lacks the SNAT of `subnets`, or still has the SNAT of the `former` subnets.
+
+    An established TCP connection keeps its SNAT.
+    """
+    if entry.source == entry.client:
+        return is_unmasqueraded(subnets, entry)
+    crosses_former = any((entry.client in subnet) != (entry.server in subnet) for subnet in former)
+    return crosses_former and not entry.is_answered_tcp
+
+
 def masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:
     """Return the subnets that a table masquerades, from the comments of its rules."""
     subnets = set()

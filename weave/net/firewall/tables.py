@@ -7,7 +7,7 @@ import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.net import naming
-from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, is_unmasqueraded, masqueraded_subnets, nat_table
+from weave.net.firewall.ruleset import LOCAL, VTEPS, guard_table, is_stale_masquerade, masqueraded_subnets, nat_table
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import DatapathConfig
 from weave.nft.conntrack import RETRY_WINDOW_S, ConntrackCleaner, IsStale
@@ -40,7 +40,11 @@ class Firewall:
             impact="the VXLAN guard and masquerading are not up to date",
             conntrack=ConntrackCleaner("masquerade", self._stale_test) if kernel.namespace is None else None,
         )
-        self._nat_damaged_at = -inf
+        self._nat_changed_at = -inf
+        self._described: frozenset[IPNetwork] = frozenset()
+        """The masqueraded subnets of the last load."""
+        self._former: frozenset[IPNetwork] = frozenset()
+        """The subnets whose masquerading has ended recently."""
         self.table.on_damaged.subscribe(self._note_damage)
         self._config = config
         self._is_wiped = False
@@ -50,6 +54,7 @@ class Firewall:
         kernel = self.table.kernel
         self.vteps = self._addresses(GUARD, VTEPS)
         self.masqueraded = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
+        self._described = self.masqueraded
         nat = kernel.table_schema(NAT)
         self.local = self._addresses(NAT, LOCAL) if nat is not None and nat.sets else None
 
@@ -60,12 +65,14 @@ class Firewall:
 
     def _note_damage(self, table: TableName) -> None:
         if table == NAT:
-            self._nat_damaged_at = trio.current_time()
+            self._nat_changed_at = trio.current_time()
 
     def _stale_test(self) -> IsStale | None:
-        """Scan only after a repair. Most loads only change the peers or the local containers."""
-        is_repaired = trio.current_time() < self._nat_damaged_at + RETRY_WINDOW_S
-        return partial(is_unmasqueraded, self.masqueraded) if is_repaired else None
+        """Scan only after a repair or a change of the subnets. Most loads only change peers or local containers."""
+        if trio.current_time() >= self._nat_changed_at + RETRY_WINDOW_S:
+            self._former = frozenset()
+            return None
+        return partial(is_stale_masquerade, self._described, self._former)
 
     def _addresses(self, table: TableName, name: str) -> frozenset[IPAddress]:
         return frozenset(ip_address(key) for version in IP for key in self.table.kernel.keys(table, f"{name}{version}"))
@@ -73,6 +80,10 @@ class Firewall:
     def _desired(self) -> list[Table]:
         if self._is_wiped:
             return []
+        if self.masqueraded != self._described:
+            self._former = (self._former | self._described) - self.masqueraded
+            self._described = self.masqueraded
+            self._nat_changed_at = trio.current_time()
         config = self._config
         guard = guard_table(
             self.vteps,
