@@ -93,6 +93,7 @@ def _ipv6_only_gateway(net: World, stack: ExitStack) -> None:
 
 def _add_service(net: World, stack: ExitStack, *args: str) -> None:
     _expose(net, stack)
+    net.agreed(*HOSTS)
     net.weave("h1", "service", "add", "shop", *args, "--of=db")
     for host in HOSTS:
         net.wait(
@@ -162,7 +163,8 @@ def healthy(name: str) -> Iterator[World]:
             opened = {**from_app("web"), "ports": [{"protocol": "TCP", "port": PORT}]}
             running.set(policy("db-for-web", "db", ingress=[opened]))
         kind.prepare(net, stack)
-        net.agreed(*HOSTS)
+        if not net.report("h1")["Services"]:  # each host is the origin of its own record for a service
+            net.agreed(*HOSTS)
         yield net
 
 
