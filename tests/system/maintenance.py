@@ -22,6 +22,8 @@ SERVICES = {"direct": 70, "snat": 71}
 """The last number of each service's external IPs."""
 CONNECTIONS = 6
 """For each client, target, protocol and IP version."""
+UDP_TIMEOUT_S = 600
+"""The flows are idle during an event, which on a busy machine takes longer than conntrack's default of 30 s."""
 TIMEOUT_S = 30.0
 """Allows for TCP's retransmissions on a busy machine."""
 
@@ -93,6 +95,9 @@ class Maintenance:
         for number, host in enumerate(HOSTS, 1):
             self._add_backends(host, number)
         self._wait_for_owner(OWNER)
+        timeouts = [f"net.netfilter.nf_conntrack_udp_{name}={UDP_TIMEOUT_S}" for name in ("timeout", "timeout_stream")]
+        for netns in (*map(site.underlay.netns, HOSTS), site.container_netns("c3")):
+            kernel.run(*kernel.inside(netns, "sysctl", "-qw", *timeouts))
 
     def open_connections(self) -> None:
         """Open all connections. The first attempts may fail while the hosts learn their neighbours."""
