@@ -34,4 +34,4 @@ render monitoring/podmonitor.yaml "" --show-only templates/podmonitor.yaml --set
 render uninstall.yaml "\
 # Removes weave from every node, which disconnects all running pods. Nothing is removed while the DaemonSet weave-net
 # exists. See \"Remove\" in docs/kubernetes.md." \
-    --show-only templates/uninstall.yaml --set hooks.enabled=true,uninstall.purge=true
+    --show-only templates/uninstall.yaml --set hooks.enabled=true,uninstall.purge=true,uninstall.render=true

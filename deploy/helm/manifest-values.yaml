@@ -4,3 +4,5 @@ httpRules: {enabled: true}
 loadBalancer: {enabled: true}
 secondaryNetworks: {enabled: true}
 hooks: {enabled: false}
+# The capabilities need an AppArmor setting, and no such setting is valid in all supported versions of Kubernetes.
+router: {privileged: true}

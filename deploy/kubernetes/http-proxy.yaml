@@ -20,7 +20,8 @@ spec:
     type: OnDelete
   template:
     metadata:
-      labels: {name: weave-http-proxy}
+      labels:
+        name: weave-http-proxy
     spec:
       hostPID: true # weave-npc finds the proxy by its pid
       terminationGracePeriodSeconds: 5
@@ -30,6 +31,19 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: type
+                operator: NotIn
+                values:
+                - virtual-kubelet
+              - key: eks.amazonaws.com/compute-type
+                operator: NotIn
+                values:
+                - fargate
       tolerations:
         - operator: Exists
       containers:

@@ -139,12 +139,14 @@ spec:
   selector:
     matchLabels: {name: weave-net}
   updateStrategy:
+    rollingUpdate:
+      maxUnavailable: 1
     type: RollingUpdate
-    rollingUpdate: {maxUnavailable: 1}
   minReadySeconds: 5
   template:
     metadata:
-      labels: {name: weave-net}
+      labels:
+        name: weave-net
     spec:
       serviceAccountName: weave-net
       hostPID: true # some runtimes name a pod's network namespace /proc/NUMBER/ns/net
@@ -155,6 +157,19 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: type
+                operator: NotIn
+                values:
+                - virtual-kubelet
+              - key: eks.amazonaws.com/compute-type
+                operator: NotIn
+                values:
+                - fargate
       tolerations:
         - operator: Exists
       initContainers:
@@ -187,7 +202,7 @@ spec:
         - name: weave
           image: weave.local/weave:3.0.0.dev0
           imagePullPolicy: IfNotPresent
-          command: [weave-kube, router]
+          command: [weave-kube, router, --secret-file=/etc/weave/secret/password]
           workingDir: /tmp # writable, for commands such as `weave check`
           envFrom:
             - configMapRef: {name: weave-net-options}
@@ -195,8 +210,6 @@ spec:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: PLUGIN_MOUNT_NAMESPACE, value: /proc/1/ns/mnt} # other CNI plugins see the node's files
-            - name: WEAVE_PASSWORD
-              valueFrom: {secretKeyRef: {name: "weave-password", key: password, optional: true}}
           ports:
             - {name: metrics, containerPort: 6780}
           startupProbe: # the first nodes wait for each other, and for the API server
@@ -218,7 +231,9 @@ spec:
             requests:
               cpu: 50m
               memory: 100Mi
-          securityContext: {privileged: true, readOnlyRootFilesystem: true}
+          securityContext:
+            privileged: true
+            readOnlyRootFilesystem: true
           volumeMounts:
             - {name: state, mountPath: /var/lib/weave}
             - {name: run, mountPath: /run/weave}
@@ -226,7 +241,7 @@ spec:
             - {name: secret, mountPath: /etc/weave/secret, readOnly: true}
             - {name: options, mountPath: /etc/weave/options, readOnly: true}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
-            - {name: modules, mountPath: /lib/modules, readOnly: true}
+            - {name: tun, mountPath: /dev/net}
             - {name: xtables-lock, mountPath: /run/xtables.lock}
             - {name: tmp, mountPath: /tmp}
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
@@ -243,6 +258,10 @@ spec:
             exec: {command: [test, -e, /run/weave/agent-ready]}
             periodSeconds: 3
             timeoutSeconds: 10 # on a busy node it takes seconds to start a process in a container
+          livenessProbe: # the agent updates this file every 10 s, also while the API server is down
+            exec: {command: [sh, -c, 'find /run/weave/agent-alive -mmin -2 | grep -q .']}
+            periodSeconds: 60
+            timeoutSeconds: 20
           resources:
             limits:
               memory: 512Mi
@@ -278,6 +297,11 @@ spec:
             httpGet: {host: 127.0.0.1, port: 6781, path: /ready}
             periodSeconds: 3
             timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {host: 127.0.0.1, port: 6781, path: /live}
+            periodSeconds: 20
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             limits:
               memory: 1Gi
@@ -323,6 +347,7 @@ spec:
         - {name: cni-conf, hostPath: {path: "/etc/cni/net.d", type: DirectoryOrCreate}}
         - {name: cni-networks, hostPath: {path: /etc/cni/multus/net.d, type: DirectoryOrCreate}}
         - {name: modules, hostPath: {path: /lib/modules}}
+        - {name: tun, hostPath: {path: /dev/net, type: DirectoryOrCreate}}
         - {name: xtables-lock, hostPath: {path: /run/xtables.lock, type: FileOrCreate}} # for hosts with iptables-legacy
         - {name: tmp, emptyDir: {}}
         - name: token # mounted only in the containers that call the API server
@@ -334,5 +359,5 @@ spec:
         # The kubelet caches a ConfigMap that is only used in envFrom for a few minutes. Mounting it lets the kubelet
         # restart the containers while the API server is down.
         - {name: options, configMap: {name: weave-net-options}}
-        - name: secret # a second accepted password, for password rotation
-          secret: {secretName: "weave-password", optional: true, defaultMode: 0400, items: [{key: accept, path: accept}]}
+        - name: secret # the keys `password` and, during a password rotation, `accept`
+          secret: {secretName: "weave-password", optional: true, defaultMode: 0400}

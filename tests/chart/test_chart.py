@@ -20,6 +20,16 @@ CHART = DEPLOY / "helm" / "weave"
 HELM = os.environ.get("HELM", str(ROOT / "build" / "helm" / "bin" / "helm"))
 ON, OFF = {"enabled": True}, {"enabled": False}
 ALL_OFF = {"networkPolicy": OFF, "dns": {"stubZone": False}}
+ROUTER_CAPABILITIES = (
+    "NET_ADMIN",
+    "NET_RAW",
+    "NET_BIND_SERVICE",
+    "SYS_ADMIN",
+    "SYS_PTRACE",
+    "SYS_CHROOT",
+    "SYS_NICE",
+    "DAC_OVERRIDE",
+)
 CORE = {
     "list pods",
     "watch pods",
@@ -34,12 +44,12 @@ CORE = {
     "update configmaps weave-net",
     "prepare-kernel: privileged",
     "prepare-kernel: /lib/modules",
-    "weave: privileged",
+    *(f"weave: {name}" for name in ROUTER_CAPABILITIES),
     "weave: token",
     "weave: /var/lib/weave",
     "weave: /run/weave",
     "weave: /run/netns",
-    "weave: /lib/modules",
+    "weave: /dev/net",
     "weave: /run/xtables.lock",
     "agent: DAC_OVERRIDE",
     "agent: token",
@@ -48,6 +58,8 @@ CORE = {
     "agent: /opt/cni/bin",
     "agent: /etc/cni/net.d",
 }
+POLICY_REMOVAL = {"remove-policy: NET_ADMIN", "remove-policy: /run/weave"}
+WITH_UNINSTALLER = {"uninstall": {"render": True}}
 SECRET = {"encryption": {"existingSecret": "mesh"}}
 WEST = {"name": "west", "networkRange": "10.32.0.0/11"}
 PROXY_CAPABILITIES = ("SYS_ADMIN", "SETUID", "SETGID", "SYS_CHROOT", "KILL")
@@ -125,7 +137,7 @@ def test_the_chart_has_the_version_of_the_package():
 
 
 def test_with_all_features_off_only_the_core_privileges_remain():
-    assert privileges(ALL_OFF) == CORE
+    assert privileges(ALL_OFF) == CORE | POLICY_REMOVAL
 
 
 @pytest.mark.parametrize(
@@ -174,14 +186,17 @@ def test_with_all_features_off_only_the_core_privileges_remain():
             {"secondaryNetworks": ON},
             watching("network-attachment-definitions") | {"patch pods/status", "agent: /etc/cni/multus/net.d"},
         ),
-        ({"encryption": {"existingSecret": "mesh"}}, {"sleeve: privileged", "sleeve: /run/weave"}),
+        (
+            {"encryption": {"existingSecret": "mesh"}},
+            {f"sleeve: {name}" for name in ("NET_ADMIN", "NET_RAW", "SYS_NICE", "/dev/net", "/run/weave")},
+        ),
         ({"bgp": {"peers": [{"address": "192.0.2.1", "as": 64512}]}}, set()),
         ({"monitoring": {"podMonitor": ON, "dashboard": ON}}, set()),
     ],
     ids=lambda item: next(iter(item)) if isinstance(item, dict) else "",
 )
 def test_a_feature_adds_only_its_own_privileges(values, added):
-    assert privileges({**ALL_OFF, **values}) == CORE | added
+    assert privileges({**ALL_OFF, **values}) - POLICY_REMOVAL == CORE | added
 
 
 @pytest.mark.parametrize("has_daemon_set", [False, True])
@@ -268,17 +283,73 @@ def test_joining_restarts_the_pods_and_adds_only_the_privileges_of_service_expor
     assert router_of(joined)[0].names.cluster_name == "west"
 
 
-@pytest.mark.parametrize(
-    ("values", "served", "kinds"),
-    [
-        ({}, "", []),
-        ({"cluster": WEST}, "", ["ServiceExport", "ServiceImport"]),
-        ({"cluster": WEST}, "multicluster.x-k8s.io/v1alpha1/ServiceExport", ["ServiceImport"]),
-    ],
-)
-def test_a_named_cluster_gets_the_missing_crds_of_service_exports(values, served, kinds):
-    documents = render({**SECRET, **values}, "--api-versions", served or "v1")
-    assert [each["spec"]["names"]["kind"] for each in documents if each["kind"] == "CustomResourceDefinition"] == kinds
+def crds_of(values):
+    documents = render({**SECRET, "cluster": WEST, "secondaryNetworks": ON, **values})
+    return [document for document in documents if document["kind"] == "CustomResourceDefinition"]
+
+
+def test_no_tool_deletes_a_crd():
+    """Argo CD deletes a hook before each sync. Helm, Argo CD and Flux each have an annotation against pruning."""
+    crds = crds_of({})
+    assert {crd["spec"]["names"]["kind"] for crd in crds} == {
+        "NetworkAttachmentDefinition",
+        "ServiceExport",
+        "ServiceImport",
+    }
+    for crd in crds:
+        assert crd["metadata"]["annotations"] == {
+            "helm.sh/resource-policy": "keep",
+            "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+            "kustomize.toolkit.fluxcd.io/prune": "disabled",
+        }
+
+
+def test_crds_can_be_left_to_another_program():
+    assert crds_of({"crds": OFF}) == []
+
+
+def hooks_of(documents):
+    return [document for document in documents if "helm.sh/hook" in document["metadata"].get("annotations", {})]
+
+
+def test_a_render_has_no_hook_so_kubectl_and_kustomize_can_apply_it():
+    documents = render({**SECRET, "cluster": WEST, "secondaryNetworks": ON, "uninstall": {"purge": True}})
+    assert hooks_of(documents) == []
+    assert "weave-uninstall" not in {document["metadata"]["name"] for document in documents}
+
+
+def test_argo_cd_runs_the_rendered_hooks_only_after_a_deletion():
+    documents = render(WITH_UNINSTALLER)
+    assert {hook["metadata"]["annotations"]["helm.sh/hook"] for hook in hooks_of(documents)} == {"post-delete"}
+    assert [document for document in documents if document not in hooks_of(documents)] == render({})
+
+
+def test_the_placement_values_reach_every_daemon_set():
+    values = {"podLabels": {"team": "net"}, "podAnnotations": {"example.com/a": "b"}, "priorityClassName": "high"}
+    documents = render({**SECRET, **values, "httpRules": {**ON, "proxyDaemonSet": True}})
+    for name in ("weave-net", "weave-sleeve", "weave-http-proxy"):
+        pod = find(documents, "DaemonSet", name)["spec"]["template"]
+        assert pod["metadata"]["labels"] == {"name": name, "team": "net"}
+        assert (pod["metadata"]["annotations"]["example.com/a"], pod["spec"]["priorityClassName"]) == ("b", "high")
+        assert "virtual-kubelet" in json.dumps(pod["spec"]["affinity"])
+
+
+def test_the_update_strategy_is_a_value():
+    daemon_set = find(
+        render({"updateStrategy": {"rollingUpdate": {"maxUnavailable": "10%"}}}), "DaemonSet", "weave-net"
+    )
+    assert daemon_set["spec"]["updateStrategy"] == {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "10%"}}
+
+
+@pytest.mark.parametrize(("version", "has_field"), [("1.29.9", False), ("1.30.0+k3s1", True)])
+def test_apparmor_is_set_as_the_kubernetes_version_requires(version, has_field):
+    pod = find(render({}, "--kube-version", version), "DaemonSet", "weave-net")["spec"]["template"]
+    assert ("appArmorProfile" in pod["spec"]["containers"][0]["securityContext"]) == has_field
+    assert ("container.apparmor.security.beta.kubernetes.io/weave" in pod["metadata"]["annotations"]) != has_field
+
+
+def test_every_container_of_weave_net_has_a_liveness_probe():
+    assert all("livenessProbe" in container for container in pod_of(render({}))["containers"])
 
 
 def test_ascending_external_ranges_are_accepted():
@@ -315,7 +386,7 @@ def test_values_of_a_parent_chart_and_null_values_change_nothing(values):
 
 def test_the_uninstall_job_has_the_tolerations_of_the_values():
     toleration = {"key": "dedicated", "operator": "Exists", "effect": "NoExecute"}
-    job = find(render({"tolerations": [toleration]}), "Job", "weave-uninstall")
+    job = find(render({**WITH_UNINSTALLER, "tolerations": [toleration]}), "Job", "weave-uninstall")
     assert toleration in job["spec"]["template"]["spec"]["tolerations"]
 
 
@@ -325,12 +396,11 @@ def test_a_changed_option_restarts_the_pods():
 
 
 def test_no_router_starts_without_the_named_secret():
-    [password] = [
-        each
-        for each in pod_of(render({"encryption": {"existingSecret": "mesh"}}))["containers"][0]["env"]
-        if each["name"] == "WEAVE_PASSWORD"
-    ]
-    assert password["valueFrom"]["secretKeyRef"] == {"name": "mesh", "key": "password", "optional": False}
+    pod = pod_of(render(SECRET))
+    [volume] = [volume["secret"] for volume in pod["volumes"] if "secret" in volume]
+    assert (volume["secretName"], volume["optional"]) == ("mesh", False)
+    assert parse_options(pod["containers"][0]["command"][1:], {"NODE_NAME": "n1"}).requires_secret
+    assert "secretKeyRef" not in json.dumps(pod)
 
 
 @pytest.mark.parametrize("distribution", ["k3s", "rke2"])
@@ -344,7 +414,7 @@ def test_a_distribution_gets_the_settings_of_its_overlay(distribution):
 
 
 def test_in_another_namespace_only_the_coredns_roles_are_in_kube_system():
-    documents = render({}, namespace="weave")
+    documents = render(WITH_UNINSTALLER, namespace="weave")
     assert sorted(
         (each["kind"], each["metadata"]["name"])
         for each in documents
@@ -352,11 +422,9 @@ def test_in_another_namespace_only_the_coredns_roles_are_in_kube_system():
     ) == [(kind, name) for kind in ("Role", "RoleBinding") for name in ("weave-net-coredns", "weave-uninstall")]
 
 
-def test_the_chart_creates_the_same_crd_as_the_agent_unless_it_exists():
+def test_the_chart_creates_the_same_crd_as_the_agent():
     values = {"secondaryNetworks": ON}
     assert find(render(values), CRD["kind"], CRD["metadata"]["name"])["spec"] == CRD["spec"]
-    documents = render(values, "--api-versions", "k8s.cni.cncf.io/v1/NetworkAttachmentDefinition")
-    assert CRD["kind"] not in {each["kind"] for each in documents}
 
 
 def test_the_dashboard_is_that_of_the_repository():
@@ -372,6 +440,8 @@ def test_the_dashboard_is_that_of_the_repository():
         ({"loadBalancer": {**ON, "ranges": ["192.0.2.50.192.0.2.60"]}}, "/loadBalancer/ranges/0"),
         ({"loadBalancer": {**ON, "pools": {"inner": ["192.0.2.50-60"]}}}, "/loadBalancer/pools/inner/0"),
         ({"bgp": None}, "missing property 'bgp'"),
+        ({"updateStrategy": {"rollingUpdate": {"maxSurge": "10%"}}}, "a node can run only one router"),
+        ({"podLabels": {"name": "other"}}, "podLabels"),
         ({"distribution": "k0s"}, "distribution"),
         ({"loadBalancer": {"ranges": ["192.0.2.50/32"]}}, "set loadBalancer.enabled=true"),
         ({"httpRules": ON, "networkPolicy": OFF}, "set networkPolicy.enabled=true"),

@@ -73,6 +73,8 @@ IPVS = Flavour("ipvs", nodes=NODES[:2], proxy_mode="ipvs")
 ENCRYPTED = Flavour("encrypted", "encrypted", is_captured=True)
 HELM = Flavour("helm", release="447b88c")
 """The modules `test_helm_*` share this cluster. Each module continues from the state that the previous module left."""
+HELM_OPERATIONS = Flavour("helm operations", release="8397dc9", nodes=NODES[:2])
+"""Starts with the chart of the last release, and then changes one value after the other."""
 JOINED = Flavour("joined", release="447b88c")
 """The modules of `tests/kubernetes/joined` share two clusters. The last module makes one of the clusters leave."""
 

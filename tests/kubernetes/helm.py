@@ -57,19 +57,17 @@ def deploy(cluster: Cluster, command: str, values: Mapping[str, object], *option
 
 @contextmanager
 def lossless_traffic(workload: Workload, external: Sequence[str] = ()) -> Iterator[None]:
-    """Assert that no request fails during the block: from each pod to the next node's pod, and to `external` IPs."""
+    """Assert that no request fails during the block: between pods, from a pod to a ClusterIP, and to `external` IPs."""
     cluster, nodes = workload.cluster, workload.cluster.nodes
+    in_pod = {
+        node: [str(cluster.scripts / "node.sh"), node, "ip", "netns", "exec", netns_of(cluster, node, address)]
+        for node, address in workload.addresses.items()
+    }
     callers = {
-        f"{workload.addresses[destination]}:{HTTP}": [
-            str(cluster.scripts / "node.sh"),
-            source,
-            "ip",
-            "netns",
-            "exec",
-            netns_of(cluster, source, workload.addresses[source]),
-        ]
+        f"{workload.addresses[destination]}:{HTTP}": in_pod[source]
         for source, destination in zip(nodes, (*nodes[1:], nodes[0]), strict=True)
     }
+    callers[f"{cluster.objects('service', 'web')[0]['spec']['clusterIP']}:80"] = in_pod[nodes[0]]
     callers |= {f"{address}:80": ["ip", "netns", "exec", MACHINE] for address in external}
     with ExitStack() as stack:
         processes = {

@@ -1,4 +1,4 @@
-"""The manifest and the image of an earlier release, built from the git history."""
+"""The manifest, the chart and the image of an earlier release, built from the git history."""
 
 import os
 import shutil
@@ -30,6 +30,14 @@ def manifest(commit: str) -> str:
     """Return the manifest of a release, with the commit as the image tag."""
     text = _git("show", f"{commit}:deploy/kubernetes/weave.yaml").decode()
     return text.replace(f"{REPOSITORY}:3.0.0.dev0", f"{REPOSITORY}:{commit}")
+
+
+def chart(commit: str, directory: Path) -> Path:
+    """Write the Helm chart of a release below a directory, with the commit as the image tag."""
+    subprocess.run(["tar", "-x", "-C", str(directory)], input=_git("archive", commit, "deploy"), check=True)
+    metadata = directory / "deploy" / "helm" / "weave" / "Chart.yaml"
+    metadata.write_text(metadata.read_text().replace("appVersion: 3.0.0.dev0", f'appVersion: "{commit}"'))
+    return metadata.parent
 
 
 def image(commit: str) -> Path:

@@ -8,14 +8,16 @@ status is 0 after a requested stop, 1 after a failure (with one line on standard
 import os
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 import trio
 
 from weave import __version__, logs
+from weave.errors import LocalError
 from weave.kube.node.files import read_file
 from weave.kube.node.options import NodeOptions, parse_options
+from weave.kube.node.sysctls import make_sysctls_writable
 from weave.system import process
 
 USER_AGENT = f"weave-kube/{__version__}"
@@ -37,6 +39,8 @@ def _start(arguments: Sequence[str]) -> None:
 
 def _exec_router(options: NodeOptions) -> None:
     """Register this node and exec `weave router`; return only if a signal arrives first."""
+    environment = router_environment(options, os.environ)
+    make_sysctls_writable()
     seed = trio.run(_register, options, strict_exception_groups=True)
     if seed:
         _block_new_pods(options)
@@ -47,7 +51,23 @@ def _exec_router(options: NodeOptions) -> None:
             "weave.router",
             *options.router_arguments(seed, accepts_second_password=has_second_password(options)),
         ]
-        os.execv(sys.executable, arguments)  # noqa: S606 - weave's own module
+        os.execve(sys.executable, arguments, environment)  # noqa: S606 - weave's own module
+
+
+def router_environment(options: NodeOptions, environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the router's environment, with the password of the mounted Secret.
+
+    The router's `--password-file` would strip whitespace. Routers that got the same Secret as a variable keep the
+    whitespace, and would then have another key.
+    """
+    secret = None if options.secret_file is None else read_file(options.secret_file)
+    if secret is None and options.requires_secret:
+        raise LocalError("the Secret of encryption.existingSecret has no key `password`; add the key")
+    if secret is None:
+        return dict(environ)
+    if b"\0" in secret:
+        raise LocalError(f"the password in {options.secret_file} contains a NUL byte; use a password that is text")
+    return {**environ, "WEAVE_PASSWORD": os.fsdecode(secret)}
 
 
 def has_second_password(options: NodeOptions) -> bool:

@@ -3,7 +3,7 @@
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
                               /metrics
-    TCP, read-only            GET /metrics · /ready
+    TCP, read-only            GET /metrics · /ready · /live
 
 `/policy/state` lets a client evaluate policies itself: the key `manifests` lists the original policies, and the pods
 with their actual addresses. All routes are read-only.
@@ -139,7 +139,10 @@ def _public(controller: Controller) -> Starlette:
     async def ready(_: Request) -> Response:
         return PlainTextResponse(f"{controller.error or 'policy is enforced'}\n", 200 if controller.is_ready else 503)
 
-    return Starlette(routes=[Route("/metrics", metrics), Route("/ready", ready)])
+    async def live(_: Request) -> Response:
+        return PlainTextResponse("running\n")
+
+    return Starlette(routes=[Route("/metrics", metrics), Route("/ready", ready), Route("/live", live)])
 
 
 def _json_handler(compose: Callable[[Request], object]) -> Callable[[Request], object]:

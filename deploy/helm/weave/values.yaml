@@ -85,13 +85,23 @@ monitoring:
     labels: {grafana_dashboard: "1"}
 
 hooks:
-  # Helm hooks create the CRD, and clean up after an uninstall. Without hooks, the agents create the CRD and remove the
+  # Helm hooks clean up after an uninstall. Without hooks, the agents create the CRD of secondary networks and remove the
   # stub zone; they then need the permission to create CRDs and roles.
+  enabled: true
+
+crds:
+  # Create the CRDs of the enabled features. They are never deleted. Helm skips a CRD that another program has created.
   enabled: true
 
 uninstall:
   # Also remove the bridge, the nftables tables and the state from every node. This disconnects all running pods.
   purge: false
+  # Include the uninstall hooks in the output of `helm template`. Only for a tool that runs hooks, such as Argo CD.
+  render: false
+
+router:
+  # Run the router as a privileged container, instead of with a list of capabilities.
+  privileged: false
 
 # Other options of docs/kubernetes.md, such as {WEAVE_MTU: 1400}.
 options: {}
@@ -115,6 +125,23 @@ resources:
     requests: {cpu: 50m, memory: 50Mi}
     limits: {memory: 512Mi}
 
+# How the pods of weave-net are replaced. A node that is down counts as unavailable.
+updateStrategy:
+  type: RollingUpdate
+  rollingUpdate: {maxUnavailable: 1}
+
+# These apply to the pods of all DaemonSets.
+podAnnotations: {}
+podLabels: {}
+priorityClassName: system-node-critical
+# Virtual nodes cannot run a DaemonSet.
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - {key: type, operator: NotIn, values: [virtual-kubelet]}
+            - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations:
   - operator: Exists

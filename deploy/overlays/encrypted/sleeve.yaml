@@ -17,7 +17,8 @@ spec:
     type: OnDelete
   template:
     metadata:
-      labels: {name: weave-sleeve}
+      labels:
+        name: weave-sleeve
     spec:
       terminationGracePeriodSeconds: 5
       automountServiceAccountToken: false
@@ -26,6 +27,19 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: type
+                operator: NotIn
+                values:
+                - virtual-kubelet
+              - key: eks.amazonaws.com/compute-type
+                operator: NotIn
+                values:
+                - fargate
       tolerations:
         - operator: Exists
       containers:
@@ -41,11 +55,17 @@ spec:
             requests:
               cpu: 50m
               memory: 50Mi
-          # privileged for /dev/net/tun, and for priority over ordinary processes
-          securityContext: {privileged: true, readOnlyRootFilesystem: true}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL], add: [NET_ADMIN, NET_RAW, SYS_NICE]}
+            seccompProfile: {type: RuntimeDefault}
+            seLinuxOptions: {type: spc_t}
           volumeMounts:
+            - {name: tun, mountPath: /dev/net}
             - {name: run, mountPath: /run/weave}
             - {name: options, mountPath: /etc/weave/options, readOnly: true}
       volumes:
+        - {name: tun, hostPath: {path: /dev/net, type: DirectoryOrCreate}}
         - {name: run, hostPath: {path: /run/weave, type: DirectoryOrCreate}}
         - {name: options, configMap: {name: weave-net-options}} # allows restarts while the API server is down

@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from weave.kube.main import has_second_password
+from weave.errors import LocalError
+from weave.kube.main import has_second_password, router_environment
 from weave.kube.node.options import parse_options
 
 COMMAND = [sys.executable, "-P", "-c", "from weave.kube.main import main; main()"]
@@ -84,3 +85,16 @@ users: [{name: u, user: {}}]
         process.send_signal(signal.SIGTERM)
         process.communicate(timeout=DEADLINE_S)
     assert process.returncode == 0
+
+
+def test_the_router_gets_the_mounted_password_verbatim(tmp_path):
+    options = parse_options(["router", f"--secret-file={tmp_path}/password"], {"NODE_NAME": "n1"})
+    assert router_environment(options, {"A": "1"}) == {"A": "1"}
+    (tmp_path / "password").write_text("secret\n")
+    assert router_environment(options, {"A": "1"}) == {"A": "1", "WEAVE_PASSWORD": "secret\n"}
+
+
+def test_no_router_starts_without_a_required_password(tmp_path):
+    options = parse_options(["router", f"--secret-file={tmp_path}/password", "--require-secret"], {"NODE_NAME": "n1"})
+    with pytest.raises(LocalError, match="has no key `password`"):
+        router_environment(options, {})

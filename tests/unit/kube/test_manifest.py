@@ -160,15 +160,13 @@ def test_router_sees_the_processes_by_which_runtimes_name_namespaces(pod):
     assert "shareProcessNamespace" not in pod
 
 
-def test_second_password_is_mounted_at_the_default_path_and_optional(pod):
+def test_both_passwords_are_read_from_the_optional_secret(pod):
     [volume] = [volume for volume in pod["volumes"] if "secret" in volume]
     [router] = [each for each in pod["containers"] if each["name"] == "weave"]
     [place] = [mount["mountPath"] for mount in router["volumeMounts"] if mount["name"] == volume["name"]]
-    [item] = volume["secret"]["items"]
-    assert volume["secret"]["optional"] is True
-    assert Path(place, item["path"]) == parse_options(["router"], {"NODE_NAME": "n1"}).accept_file
-    [local] = [each["valueFrom"]["secretKeyRef"] for each in router["env"] if each["name"] == "WEAVE_PASSWORD"]
-    assert (local["name"], local["key"]) == (volume["secret"]["secretName"], "password")
+    options = parse_options(router["command"][1:], {"NODE_NAME": "n1"})
+    assert (volume["secret"]["optional"], options.requires_secret) == (True, False)
+    assert (options.secret_file, options.accept_file) == (Path(place, "password"), Path(place, "accept"))
 
 
 def test_pods_of_every_node_survive_pressure_and_taints(pod):

@@ -39,7 +39,7 @@ from weave.kube.loadbalancers.statuses import (
     unsupported_event,
     withdrawals,
 )
-from weave.kube.node.nodes import NodeView
+from weave.kube.node.nodes import NodeView, weave_nodes
 from weave.kube.resource import SERVICES, Object, mapping
 from weave.system.reconciler import Reconciler
 
@@ -57,10 +57,11 @@ def if_load_balancer(service: Object) -> Object | None:
 def allocator_delay(node: str, nodes: Mapping[str, NodeView]) -> float | None:
     """Return how long a node waits before it allocates external IPs; None if the node does not run an allocator.
 
-    The first ready node, in order of name, allocates immediately. The next few nodes are backups with increasing
-    delays, in case the first node's agent is down.
+    The first ready node that runs weave, in order of name, allocates immediately. The next few nodes are backups with
+    increasing delays, in case the first node's agent is down.
     """
-    eligible = sorted(name for name, view in nodes.items() if view.is_ready) or sorted(nodes)
+    candidates = weave_nodes(nodes)
+    eligible = sorted(name for name, view in candidates.items() if view.is_ready) or sorted(candidates)
     return eligible.index(node) * limits.ALLOCATOR_DELAY_S if node in eligible[: limits.MAX_ALLOCATORS] else None
 
 

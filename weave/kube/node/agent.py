@@ -44,6 +44,8 @@ log = logging.getLogger("weave.kube")
 
 RESEND_S = 60.0
 """The targets are resent at this interval, because the router may have restarted between two readiness polls."""
+ALIVE_FILE = "agent-alive"
+"""Each readiness poll rewrites this file, beside the ready file. The liveness probe checks the file's age."""
 
 
 class Agent:
@@ -116,6 +118,7 @@ class Agent:
 
     async def _reconcile_readiness(self) -> None:
         """Poll the router's readiness, and allow new pods on this node only while the router is ready."""
+        write_file(self._options.ready_file.with_name(ALIVE_FILE), b"", 0o600)
         self._is_router_ready = await self._router.is_ready()
         if self._is_router_ready:
             self._targets.trigger()  # the router joins the mesh even while pods cannot start

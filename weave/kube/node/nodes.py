@@ -48,14 +48,19 @@ def read_node(value: object) -> NodeView | None:
     )
 
 
+def weave_nodes(nodes: Mapping[str, NodeView]) -> Mapping[str, NodeView]:
+    """Return the nodes that run weave; all nodes until the first agent has reported its router."""
+    return {name: node for name, node in nodes.items() if node.runs_weave} or nodes
+
+
 def is_excluded(nodes: Mapping[str, NodeView], name: str) -> bool:
     """Return whether a node must not announce the IPs of LoadBalancer services.
 
-    The label `exclude-from-external-load-balancers` decides. It is ignored if all nodes have it, because kubeadm sets
-    it on control plane nodes even in a single-node cluster.
+    The label `exclude-from-external-load-balancers` decides. It is ignored if all nodes that run weave have it, because
+    kubeadm sets it on control plane nodes even in a single-node cluster.
     """
-    labelled = {node.name for node in nodes.values() if node.has_exclude_label}
-    return name in labelled and len(labelled) < len(nodes)
+    has_label = name in nodes and nodes[name].has_exclude_label
+    return has_label and not all(node.has_exclude_label for node in weave_nodes(nodes).values())
 
 
 def _addresses(entries: Iterable[object]) -> tuple[str, ...]:

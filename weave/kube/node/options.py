@@ -130,6 +130,9 @@ class NodeOptions:
     npc_socket: Path
     accept_file: Path
     """The file with a second accepted password; the file may be missing."""
+    secret_file: Path | None
+    """The mounted key of a Secret with the password; the file may be missing, unless `requires_secret` is set."""
+    requires_secret: bool
     cni_source: Path
     cni_bin: Path
     cni_conf: Path
@@ -260,6 +263,8 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="FILE",
         help="file with a second password to accept, if it exists and is not empty (default: %(default)s)",
     )
+    add("--secret-file", type=Path, metavar="FILE", help="file whose whole content is the password, if the file exists")
+    add("--require-secret", action="store_true", help="do not start the router if the --secret-file is missing")
     add(
         "--cni-source",
         type=Path,
@@ -317,6 +322,8 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         expects_npc=is_on(environ, "EXPECT_NPC", default=True),
         npc_socket=given.npc_socket,
         accept_file=given.accept_file,
+        secret_file=given.secret_file,
+        requires_secret=given.require_secret,
         cni_source=given.cni_source,
         cni_bin=given.cni_bin,
         cni_conf=given.cni_conf,

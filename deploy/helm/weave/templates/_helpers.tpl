@@ -9,7 +9,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 automountServiceAccountToken: false
 hostNetwork: true
 dnsPolicy: Default
-priorityClassName: system-node-critical
+priorityClassName: {{ .Values.priorityClassName | default "system-node-critical" }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -17,6 +17,18 @@ imagePullSecrets:
   {{- end }}
 {{- end }}
 nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
+{{- with .Values.affinity }}
+affinity: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The labels and annotations of a DaemonSet's pods. The arguments are the root, the name, and weave's annotations. */}}
+{{- define "weave.podMetadata" -}}
+{{- $values := (first .).Values -}}
+labels: {{- merge (dict "name" (index . 1)) ($values.podLabels | default dict) | toYaml | nindent 2 }}
+{{- with merge (last .) ($values.podAnnotations | default dict) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end }}
 
 {{/* The fields that all DaemonSet pods share. */}}
@@ -37,6 +49,24 @@ allowPrivilegeEscalation: false
 capabilities: {drop: [ALL]{{ with . }}, add: [{{ join ", " . }}]{{ end }}}
 seccompProfile: {type: RuntimeDefault}
 seLinuxOptions: {type: spc_t}
+{{- end }}
+
+{{/* Not empty if Kubernetes sets AppArmor profiles by a field. Earlier versions have only an annotation. */}}
+{{- define "weave.hasAppArmorField" -}}
+{{ if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}true{{ end }}
+{{- end }}
+
+{{/* The security context of the router. docs/kubernetes.md has the reason for each capability. */}}
+{{- define "weave.routerContext" -}}
+{{- if (.Values.router).privileged -}}
+privileged: true
+readOnlyRootFilesystem: true
+{{- else -}}
+{{ include "weave.confined" (list "NET_ADMIN" "NET_RAW" "NET_BIND_SERVICE" "SYS_ADMIN" "SYS_PTRACE" "SYS_CHROOT" "SYS_NICE" "DAC_OVERRIDE") }}
+{{- if include "weave.hasAppArmorField" . }}
+appArmorProfile: {type: Unconfined}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* The security context of weave-npc and of the HTTP proxy. weave-npc can enter the proxy's network namespace only if
@@ -88,6 +118,29 @@ it has all capabilities of the proxy's container. */}}
 {{/* Not empty if the sleeve runs in its own DaemonSet. */}}
 {{- define "weave.hasSleeveDaemonSet" -}}
 {{ if and .Values.encryption.existingSecret .Values.encryption.sleeveDaemonSet }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if a CRD is to be rendered: it is missing, or belongs to this release. The arguments are the root, and the
+name of the CRD. */}}
+{{- define "weave.rendersCRD" -}}
+{{- $root := first . }}
+{{- $live := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" (last .) }}
+{{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $live }}
+{{- if and (dig "enabled" true ($root.Values.crds | default dict)) (or (not $live) (eq $owner $root.Release.Name)) }}true{{ end }}
+{{- end }}
+
+{{/* Deleting a CRD deletes all its objects, so neither Helm, Flux nor Argo CD may delete or prune it. */}}
+{{- define "weave.crdAnnotations" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end }}
+
+{{/* Not empty if the agents may edit CoreDNS: to add the stub zone, or to remove it after this upgrade disabled it. */}}
+{{- define "weave.editsCoreDNS" -}}
+{{- $live := lookup "v1" "ConfigMap" .Release.Namespace "weave-net-options" }}
+{{- $wasEnabled := and .Release.IsUpgrade $live (ne (dig "data" "DNS_STUB_ZONE" "1" $live) "0") }}
+{{- if or .Values.dns.stubZone $wasEnabled }}true{{ end }}
 {{- end }}
 
 {{/* The RBAC rule for the ConfigMaps of CoreDNS. */}}

@@ -33,17 +33,35 @@
   {{- include "weave.checkNetworkRange" (list $cluster.networkRange (include "weave.podRanges" . | default "10.32.0.0/12")) }}
 {{- end }}
 
-{{- /* Adopting an installation of kubectl replaces its ConfigMap, so the values must repeat every option. */}}
+{{- if dig "rollingUpdate" "maxSurge" 0 (.Values.updateStrategy | default dict) | toString | trimSuffix "%" | atoi }}
+  {{- fail "updateStrategy.rollingUpdate.maxSurge must be 0, because a node can run only one router; set maxUnavailable instead" }}
+{{- end }}
+
+{{- /* The routers refuse a pod range that differs from the range in the cluster record. */}}
+{{- with dig "data" "cluster" "" (lookup "v1" "ConfigMap" .Release.Namespace "weave-net") | fromJson | dig "range" "" }}
+  {{- $ranges := include "weave.podRanges" $ | default "10.32.0.0/12" }}
+  {{- if ne . $ranges }}
+    {{- fail (printf "the pod range of this cluster is %s and cannot change to %s; set podCIDRs={%s}, or uninstall weave with uninstall.purge=true first (see docs/helm.md)" . $ranges .) }}
+  {{- end }}
+{{- end }}
+
+{{- /* Adopting an installation of kubectl replaces its ConfigMap, so the values must repeat every option. An upgrade would
+keep an option that kubectl has set, but the values would no longer describe the cluster. */}}
 {{- $live := lookup "v1" "ConfigMap" .Release.Namespace "weave-net-options" }}
-{{- if and $live .Release.IsInstall }}
-  {{- $options := include "weave.options" . | fromYaml }}
-  {{- $lost := list }}
-  {{- range $name, $value := $live.data }}
-    {{- if not (hasKey $options (replace "OUTSIDE_RANGE" "EXTERNAL_RANGE" $name)) }}
-      {{- $lost = append $lost (printf "%s=%s" $name $value) }}
+{{- $options := include "weave.options" . | fromYaml }}
+{{- $missing := list }}
+{{- range $name, $value := $live.data }}
+  {{- $isForeign := $.Release.IsInstall }}
+  {{- range $live.metadata.managedFields }}
+    {{- if and (hasPrefix "kubectl" .manager) (hasKey (dig "fieldsV1" "f:data" dict .) (print "f:" $name)) }}
+      {{- $isForeign = true }}
     {{- end }}
   {{- end }}
-  {{- if $lost }}
-    {{- fail (printf "the installation would lose these options of the ConfigMap %s/weave-net-options: %s; set the corresponding chart values (see docs/kubernetes.md), or remove the options from the ConfigMap" .Release.Namespace (join ", " $lost)) }}
+  {{- if and $isForeign (not (hasKey $options (replace "OUTSIDE_RANGE" "EXTERNAL_RANGE" $name))) }}
+    {{- $missing = append $missing (printf "%s=%s" $name $value) }}
   {{- end }}
+{{- end }}
+{{- if $missing }}
+  {{- $problem := ternary "the installation would lose" "the values lack" .Release.IsInstall }}
+  {{- fail (printf "%s these options of the ConfigMap %s/weave-net-options: %s; set the corresponding chart values (see docs/kubernetes.md), or remove the options from the ConfigMap" $problem .Release.Namespace (join ", " $missing)) }}
 {{- end }}

@@ -1,7 +1,14 @@
 {{- $policy := .Values.networkPolicy.enabled }}
 {{- $k3s := eq .Values.distribution "k3s" }}
 {{- $secret := .Values.encryption.existingSecret | default "weave-password" }}
-{{- $options := include "weave.options" . -}}
+{{- $options := include "weave.options" . }}
+{{- $annotations := dict }}
+{{- if fromYaml $options }}{{/* The checksum restarts the pods when an option changes. */}}
+  {{- $_ := set $annotations "weave.network/options-checksum" (sha256sum $options) }}
+{{- end }}
+{{- if not (or (.Values.router).privileged (include "weave.hasAppArmorField" .)) }}
+  {{- $_ := set $annotations "container.apparmor.security.beta.kubernetes.io/weave" "unconfined" }}
+{{- end -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -11,17 +18,12 @@ metadata:
 spec:
   selector:
     matchLabels: {name: weave-net}
-  updateStrategy:
-    type: RollingUpdate
-    rollingUpdate: {maxUnavailable: 1}
+  {{- with .Values.updateStrategy }}
+  updateStrategy: {{- toYaml . | nindent 4 }}
+  {{- end }}
   minReadySeconds: 5
   template:
-    metadata:
-      labels: {name: weave-net}
-      {{- if fromYaml $options }}
-      annotations: # restarts the pods when an option changes
-        weave.network/options-checksum: {{ sha256sum $options | quote }}
-      {{- end }}
+    metadata: {{- include "weave.podMetadata" (list . "weave-net" $annotations) | nindent 6 }}
     spec:
       serviceAccountName: weave-net
       hostPID: true # some runtimes name a pod's network namespace /proc/NUMBER/ns/net
@@ -47,18 +49,27 @@ spec:
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           volumeMounts:
             - {name: modules, mountPath: /lib/modules, readOnly: true}
+        {{- if not $policy }}
+        - name: remove-policy # the rules of an earlier policy controller would block every new pod
+          {{- include "weave.image" . | nindent 10 }}
+          command: [weave-npc, --wipe]
+          envFrom:
+            - configMapRef: {name: weave-net-options}
+          resources: {{- toYaml .Values.resources.policyController | nindent 12 }}
+          securityContext: {{- include "weave.confined" (list "NET_ADMIN") | nindent 12 }}
+          volumeMounts:
+            - {name: run, mountPath: /run/weave}
+        {{- end }}
       containers:
         - name: weave
           {{- include "weave.image" . | nindent 10 }}
-          command: [weave-kube, router]
+          command: [weave-kube, router, --secret-file=/etc/weave/secret/password{{ if .Values.encryption.existingSecret }}, --require-secret{{ end }}]
           workingDir: /tmp # writable, for commands such as `weave check`
           envFrom:
             - configMapRef: {name: weave-net-options}
           env:
             {{- include "weave.nodeEnv" . | nindent 12 }}
             - {name: PLUGIN_MOUNT_NAMESPACE, value: /proc/1/ns/mnt} # other CNI plugins see the node's files
-            - name: WEAVE_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: password, optional: {{ empty .Values.encryption.existingSecret }}}}
           ports:
             - {name: metrics, containerPort: 6780}
           startupProbe: # the first nodes wait for each other, and for the API server
@@ -75,7 +86,7 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           resources: {{- toYaml .Values.resources.router | nindent 12 }}
-          securityContext: {privileged: true, readOnlyRootFilesystem: true}
+          securityContext: {{- include "weave.routerContext" . | nindent 12 }}
           volumeMounts:
             - {name: state, mountPath: /var/lib/weave}
             - {name: run, mountPath: /run/weave}
@@ -85,7 +96,7 @@ spec:
             {{- if $policy }}
             - {name: cni-conf, mountPath: /etc/cni/net.d}
             {{- end }}
-            - {name: modules, mountPath: /lib/modules, readOnly: true}
+            - {name: tun, mountPath: /dev/net}
             - {name: xtables-lock, mountPath: /run/xtables.lock}
             - {name: tmp, mountPath: /tmp}
             {{- include "weave.tokenMount" . | nindent 12 }}
@@ -103,6 +114,10 @@ spec:
             exec: {command: [test, -e, /run/weave/agent-ready]}
             periodSeconds: 3
             timeoutSeconds: 10 # on a busy node it takes seconds to start a process in a container
+          livenessProbe: # the agent updates this file every 10 s, also while the API server is down
+            exec: {command: [sh, -c, 'find /run/weave/agent-alive -mmin -2 | grep -q .']}
+            periodSeconds: 60
+            timeoutSeconds: 20
           resources: {{- toYaml .Values.resources.agent | nindent 12 }}
           securityContext: # the CNI directories may belong to another user
             {{- include "weave.confined" (list "DAC_OVERRIDE") | nindent 12 }}
@@ -133,6 +148,11 @@ spec:
             httpGet: {host: 127.0.0.1, port: 6781, path: /ready}
             periodSeconds: 3
             timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {host: 127.0.0.1, port: 6781, path: /live}
+            periodSeconds: 20
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources: {{- toYaml .Values.resources.policyController | nindent 12 }}
           securityContext: {{- include "weave.policyContext" . | nindent 12 }}
           volumeMounts:
@@ -154,11 +174,12 @@ spec:
         - {name: k3s-data, hostPath: {path: /var/lib/rancher/k3s/data}}
         {{- end }}
         - {name: modules, hostPath: {path: /lib/modules}}
+        - {name: tun, hostPath: {path: /dev/net, type: DirectoryOrCreate}}
         - {name: xtables-lock, hostPath: {path: /run/xtables.lock, type: FileOrCreate}} # for hosts with iptables-legacy
         - {name: tmp, emptyDir: {}}
         {{- include "weave.tokenVolume" . | nindent 8 }}
         # The kubelet caches a ConfigMap that is only used in envFrom for a few minutes. Mounting it lets the kubelet
         # restart the containers while the API server is down.
         - {name: options, configMap: {name: weave-net-options}}
-        - name: secret # a second accepted password, for password rotation
-          secret: {secretName: {{ quote $secret }}, optional: true, defaultMode: 0400, items: [{key: accept, path: accept}]}
+        - name: secret # the keys `password` and, during a password rotation, `accept`
+          secret: {secretName: {{ quote $secret }}, optional: {{ empty .Values.encryption.existingSecret }}, defaultMode: 0400}

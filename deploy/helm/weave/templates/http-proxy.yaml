@@ -16,8 +16,7 @@ spec:
   updateStrategy:
     type: OnDelete
   template:
-    metadata:
-      labels: {name: weave-http-proxy}
+    metadata: {{- include "weave.podMetadata" (list . "weave-http-proxy" dict) | nindent 6 }}
     spec:
       hostPID: true # weave-npc finds the proxy by its pid
       terminationGracePeriodSeconds: 5

@@ -1,11 +1,9 @@
-{{- /* A hook, because Helm never deletes the CRD of a hook. Deleting the CRD would delete all NetworkAttachmentDefinitions,
-which Multus may also use. */}}
-{{- if and .Values.secondaryNetworks.enabled .Values.hooks.enabled (not (.Capabilities.APIVersions.Has "k8s.cni.cncf.io/v1/NetworkAttachmentDefinition")) -}}
+{{- if and .Values.secondaryNetworks.enabled .Values.hooks.enabled (include "weave.rendersCRD" (list . "network-attachment-definitions.k8s.cni.cncf.io")) -}}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: network-attachment-definitions.k8s.cni.cncf.io
-  annotations: {helm.sh/hook: "pre-install,pre-upgrade"}
+  annotations: {{- include "weave.crdAnnotations" . | nindent 4 }}
 spec:
   group: k8s.cni.cncf.io
   scope: Namespaced

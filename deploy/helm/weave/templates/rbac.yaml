@@ -2,6 +2,7 @@
 {{- $balancer := .Values.loadBalancer.enabled }}
 {{- $networks := .Values.secondaryNetworks.enabled }}
 {{- $stubZone := .Values.dns.stubZone }}
+{{- $editsCoreDNS := include "weave.editsCoreDNS" . }}
 {{- $besideCoreDNS := eq .Release.Namespace "kube-system" -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -92,7 +93,7 @@ rules:
     resources: [configmaps]
     resourceNames: [weave-net{{ if $balancer }}, weave-load-balancers{{ end }}]
     verbs: [get, update]
-  {{- if and $stubZone $besideCoreDNS }}
+  {{- if and $editsCoreDNS $besideCoreDNS }}
   {{- include "weave.corednsRule" . | nindent 2 }}
   {{- end }}
   {{- if and $stubZone (not .Values.hooks.enabled) }}
@@ -132,7 +133,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: weave-net}
 subjects:
   - {kind: ServiceAccount, name: weave-net, namespace: {{ .Release.Namespace }}}
-{{- if and $stubZone (not $besideCoreDNS) }}
+{{- if and $editsCoreDNS (not $besideCoreDNS) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -29,20 +29,14 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weave-net-service-exports}
 subjects:
   - {kind: ServiceAccount, name: weave-net, namespace: {{ .Release.Namespace }}}
-{{- /* Helm must never delete these CRDs, because that would delete all ServiceExports. So an existing CRD is left alone. */}}
 {{- range $kind, $short := dict "ServiceExport" "svcex" "ServiceImport" "svcim" }}
-{{- $versions := $.Capabilities.APIVersions }}
-{{- if not (or ($versions.Has (print "multicluster.x-k8s.io/v1beta1/" $kind)) ($versions.Has (print "multicluster.x-k8s.io/v1alpha1/" $kind))) }}
+{{- if include "weave.rendersCRD" (list $ (printf "%ss.multicluster.x-k8s.io" (lower $kind))) }}
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: {{ lower $kind }}s.multicluster.x-k8s.io
-  {{- if $.Values.hooks.enabled }}
-  annotations: {helm.sh/hook: "pre-install,pre-upgrade"}
-  {{- else }}
-  annotations: {helm.sh/resource-policy: keep}
-  {{- end }}
+  annotations: {{- include "weave.crdAnnotations" $ | nindent 4 }}
 spec:
   group: multicluster.x-k8s.io
   scope: Namespaced

@@ -15,8 +15,7 @@ spec:
   updateStrategy:
     type: OnDelete
   template:
-    metadata:
-      labels: {name: weave-sleeve}
+    metadata: {{- include "weave.podMetadata" (list . "weave-sleeve" dict) | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: 5
       {{- include "weave.nodePod" . | nindent 6 }}
@@ -27,12 +26,13 @@ spec:
           envFrom:
             - configMapRef: {name: weave-net-options}
           resources: {{- toYaml .Values.resources.sleeve | nindent 12 }}
-          # privileged for /dev/net/tun, and for priority over ordinary processes
-          securityContext: {privileged: true, readOnlyRootFilesystem: true}
+          securityContext: {{- include "weave.confined" (list "NET_ADMIN" "NET_RAW" "SYS_NICE") | nindent 12 }}
           volumeMounts:
+            - {name: tun, mountPath: /dev/net}
             - {name: run, mountPath: /run/weave}
             - {name: options, mountPath: /etc/weave/options, readOnly: true}
       volumes:
+        - {name: tun, hostPath: {path: /dev/net, type: DirectoryOrCreate}}
         - {name: run, hostPath: {path: /run/weave, type: DirectoryOrCreate}}
         - {name: options, configMap: {name: weave-net-options}} # allows restarts while the API server is down
 {{- end }}

@@ -18,7 +18,8 @@ env:
   {{- end }}
 {{- end }}
 
-{{- if .Values.hooks.enabled }}
+{{- /* kubectl and Kustomize would apply hooks like other objects. `lookup` finds nothing when the chart is only rendered. */}}
+{{- if and .Values.hooks.enabled (or .Values.uninstall.render (lookup "v1" "Namespace" "" "kube-system")) }}
 {{- $namespace := .Release.Namespace }}
 {{- $purge := .Values.uninstall.purge }}
 {{- $balancer := .Values.loadBalancer.enabled }}

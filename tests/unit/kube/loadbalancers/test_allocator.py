@@ -174,3 +174,9 @@ def test_first_ready_nodes_assign_addresses_one_after_the_other():
 def test_without_a_ready_node_the_first_ones_try():
     assert allocator_delay("a", node_views(a=False, b=False)) == 0
     assert allocator_delay("a", {}) is None
+
+
+def test_nodes_without_weave_do_not_allocate():
+    virtual = {name: NodeView(name, name, (), is_ready=True, runs_weave=False) for name in "abc"}
+    nodes = virtual | node_views(d=True)
+    assert [allocator_delay(name, nodes) for name in "abcd"] == [None, None, None, 0]
