@@ -82,6 +82,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.properties --seed $(SEED) --seeds 20
 	@$(PY) -m tests.system.churn
 	@$(PY) -m tests.system.healthy
+	@$(PY) -m tests.system.joined_sites
 
 test-vm: setup   ## WireGuard and ESP under a stock kernel, in an emulator (TESTBED_VM names the testbed)
 	@$(PY) -m tests.vm
