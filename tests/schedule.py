@@ -30,6 +30,7 @@ LONGEST_FIRST = (
     "test_policy_http",
     "test_balancing",
     "test_sleeve",
+    "history-independence",
 )
 """The groups that take more than a minute. A matrix lab is numbered here by its rank in length."""
 

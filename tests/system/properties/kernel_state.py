@@ -34,7 +34,7 @@ _RANDOM_ADDRESS = re.compile(r"fe80::[0-9a-f:]+|[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 _TUPLE = re.compile(r"src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)")
 _LIST_NETWORK_STATE = """
 ip -brief link | sed 's/^/link /'
-ip -brief address | sed 's/^/address /'
+ip -oneline address | while read -r _ device _ address _; do echo address $device $address; done
 ip route show table all | sed 's/^/route /'
 ip -4 rule | sed 's/^/IPv4 rule /'
 ip -6 rule | sed 's/^/IPv6 rule /'
