@@ -18,7 +18,7 @@ from statistics import median
 import trio
 
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import (
     BlockPeer,
     ClusterPolicy,
@@ -107,7 +107,7 @@ async def load(names: int) -> None:
         },
     )
     print(flush=True)
-    with Kernel() as kernel:
+    with PolicyNetlink() as kernel:
         enforcer = Enforcer(EnforcerOptions(), kernel)
         async for _ in trio.wrap_file(sys.stdin):
             start = time.perf_counter()

@@ -20,7 +20,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.npc.kernel import nft
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.main import tune_gc
 from weave.npc.policy.model import (
     BlockPeer,
@@ -159,7 +159,7 @@ async def main(words: list[str]) -> None:
     cluster, local = big_cluster(pods, policies, {name: ip_address(text) for name, text in here.items()})
     prepare_bridge()
     tune_gc()
-    with Kernel() as kernel:
+    with PolicyNetlink() as kernel:
         host = Host(cluster, local, Enforcer(EnforcerOptions(), kernel))
         async for line in trio.wrap_file(sys.stdin):
             print(json.dumps(await host.do(json.loads(line)["do"])), flush=True)

@@ -69,43 +69,43 @@ def _check_plain(value: object, depth: int) -> None:
             _check_plain(element, depth - 1)
 
 
-def expect_int(value: object, what: str, low: int = 0, high: int = (1 << 63) - 1) -> int:
-    """Return `value` if it is an integer within bounds, and not a bool; otherwise raise `WireError` naming `what`."""
+def expect_int(value: object, subject: str, low: int = 0, high: int = (1 << 63) - 1) -> int:
+    """Return `value` if it is an integer within bounds and not a bool; otherwise raise `WireError` naming `subject`."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-        raise WireError(f"{what} should be an integer from {low} to {high}")
+        raise WireError(f"{subject} should be an integer from {low} to {high}")
     return value
 
 
-def expect_bool(value: object, what: str) -> bool:
-    """Return `value` if it is a bool; otherwise raise `WireError` naming `what`."""
+def expect_bool(value: object, subject: str) -> bool:
+    """Return `value` if it is a bool; otherwise raise `WireError` naming `subject`."""
     if not isinstance(value, bool):
-        raise WireError(f"{what} should be true or false")
+        raise WireError(f"{subject} should be true or false")
     return value
 
 
-def expect_bytes(value: object, what: str, *, size: int | None = None, most: int = MAX_MESSAGE_BYTES) -> bytes:
-    """Return `value` if it is bytes of length `size`, or of length up to `most`; otherwise raise `WireError`."""
-    if not isinstance(value, bytes) or len(value) > most or (size is not None and len(value) != size):
-        raise WireError(f"{what} should be {'up to ' + str(most) if size is None else size} bytes")
+def expect_bytes(value: object, subject: str, *, size: int | None = None, max_len: int = MAX_MESSAGE_BYTES) -> bytes:
+    """Return `value` if it is bytes of length `size`, or of length up to `max_len`; otherwise raise `WireError`."""
+    if not isinstance(value, bytes) or len(value) > max_len or (size is not None and len(value) != size):
+        raise WireError(f"{subject} should be {'up to ' + str(max_len) if size is None else size} bytes")
     return value
 
 
-def expect_str(value: object, what: str, *, most: int = 255) -> str:
-    """Return `value` if it is printable text of at most `most` characters; otherwise raise `WireError`."""
-    if not isinstance(value, str) or len(value) > most or not value.isprintable():
-        raise WireError(f"{what} should be printable text of up to {most} characters")
+def expect_str(value: object, subject: str, *, max_len: int = 255) -> str:
+    """Return `value` if it is printable text of at most `max_len` characters; otherwise raise `WireError`."""
+    if not isinstance(value, str) or len(value) > max_len or not value.isprintable():
+        raise WireError(f"{subject} should be printable text of up to {max_len} characters")
     return value
 
 
-def expect_list(value: object, what: str, *, size: int | None = None, most: int = MAX_ITEMS) -> list[object]:
-    """Return `value` if it is a list of length `size`, or of length up to `most`; otherwise raise `WireError`."""
-    if not isinstance(value, list) or len(value) > most or (size is not None and len(value) != size):
-        raise WireError(f"{what} should be a list of {'up to ' + str(most) if size is None else size} items")
+def expect_list(value: object, subject: str, *, size: int | None = None, max_len: int = MAX_ITEMS) -> list[object]:
+    """Return `value` if it is a list of length `size`, or of length up to `max_len`; otherwise raise `WireError`."""
+    if not isinstance(value, list) or len(value) > max_len or (size is not None and len(value) != size):
+        raise WireError(f"{subject} should be a list of {'up to ' + str(max_len) if size is None else size} items")
     return value
 
 
-def expect_map(value: object, what: str) -> dict[str, object]:
-    """Return `value` if it is a map with string keys; otherwise raise `WireError` naming `what`."""
+def expect_map(value: object, subject: str) -> dict[str, object]:
+    """Return `value` if it is a map with string keys; otherwise raise `WireError` naming `subject`."""
     if not isinstance(value, dict):
-        raise WireError(f"{what} should be a map")
+        raise WireError(f"{subject} should be a map")
     return value

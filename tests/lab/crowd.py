@@ -47,7 +47,7 @@ def service(own: str) -> MeshService:
         features={"encrypted": False},
     )
     core = MeshCore(
-        me=me,
+        local_peer=me,
         signer=identity,
         verifier=KeyVerifier(),
         config=MeshConfig(),

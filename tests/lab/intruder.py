@@ -15,13 +15,13 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from weave.mesh.gossip.entries import Entry, write_entry
+from weave.mesh.gossip.entries import GossipEntry, write_entry
 from weave.mesh.handshake.exchange import Established, Handshake, Hello
-from weave.mesh.handshake.framing import Session
+from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK, stretch
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.identity import Identity
-from weave.mesh.messages import Delta, Disconnect, Group, Heartbeat, Message, Unicast, decode, encode
+from weave.mesh.messages import Delta, Disconnect, EntryGroup, Heartbeat, Message, Unicast, decode, encode
 from weave.names import PeerName
 from weave.wire import pack
 
@@ -59,14 +59,14 @@ class Intruder:
         while handshake.established is None:
             self.socket.sendall(handshake.receive(self._receive()))
         self.established: Established = handshake.established
-        self.session: Session = self.established.session
+        self.session: NoiseSession = self.established.session
 
     @property
     def me(self) -> PeerName:
         return self.identity.public.name
 
     def say(self, *messages: Message) -> None:
-        self.socket.sendall(b"".join(self.session.seal(encode(message)) for message in messages))
+        self.socket.sendall(b"".join(self.session.encrypt(encode(message)) for message in messages))
 
     def fate(self) -> str:
         """Return what has become of the connection."""
@@ -103,7 +103,7 @@ def random_records(peer: Intruder) -> None:
 
 def random_messages(peer: Intruder) -> None:
     """Well sealed nonsense."""
-    peer.socket.sendall(b"".join(peer.session.seal(os.urandom(size)) for size in range(1, 64)))
+    peer.socket.sendall(b"".join(peer.session.encrypt(os.urandom(size)) for size in range(1, 64)))
 
 
 def endless_message(peer: Intruder) -> None:
@@ -117,7 +117,7 @@ def endless_message(peer: Intruder) -> None:
 def unknown_messages(peer: Intruder) -> None:
     """Messages of a version to come; they are to be skipped."""
     for kind in range(100, 200):
-        peer.socket.sendall(peer.session.seal(pack([kind, 1])))
+        peer.socket.sendall(peer.session.encrypt(pack([kind, 1])))
 
 
 def bad_entries(peer: Intruder) -> None:
@@ -145,10 +145,10 @@ def forged_entries(peer: Intruder) -> None:
     """Entries in the name of the other end: with its key and our signature, and under our own key."""
     victim = peer.established.hello.identity
     mine = [entry(peer, channel, b"forged", b"value") for channel in ("dns", "ipam")]
-    forged = [Entry(victim.name, each.key, 1 << 60, each.value, each.signature) for each in mine]
+    forged = [GossipEntry(victim.name, each.key, 1 << 60, each.value, each.signature) for each in mine]
     for identity in (victim.encode(), peer.identity.public.encode()):
         for channel, each in zip(("dns", "ipam"), forged, strict=True):
-            peer.say(Delta(channel, (Group(victim.name, identity, (each,)),)))
+            peer.say(Delta(channel, (EntryGroup(victim.name, identity, (each,)),)))
 
 
 def flood_of_entries(peer: Intruder) -> None:
@@ -170,12 +170,12 @@ def flood_of_unicasts(peer: Intruder) -> None:
         )
 
 
-def entry(peer: Intruder, channel: str, key: bytes, value: bytes) -> Entry:
+def entry(peer: Intruder, channel: str, key: bytes, value: bytes) -> GossipEntry:
     return write_entry(channel, peer.me, key, (1 << 32) + secrets.randbits(30), value, peer.identity)
 
 
-def delta(peer: Intruder, channel: str, entries: list[Entry]) -> Delta:
-    return Delta(channel, (Group(peer.me, peer.identity.public.encode(), tuple(entries)),))
+def delta(peer: Intruder, channel: str, entries: list[GossipEntry]) -> Delta:
+    return Delta(channel, (EntryGroup(peer.me, peer.identity.public.encode(), tuple(entries)),))
 
 
 DEEDS: dict[str, Callable[[Intruder], None]] = {

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from tests.unit.npc.random_clusters import clusters
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.model import PolicyRuleset
@@ -41,7 +41,7 @@ def listing() -> list[str]:
 
 
 async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
-    with Kernel() as kernel:
+    with PolicyNetlink() as kernel:
         enforcer = Enforcer(EnforcerOptions(), kernel)
         for rules in rulesets:
             await enforcer.enforce(rules)

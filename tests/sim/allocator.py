@@ -20,7 +20,7 @@ from weave.ipam.core import IpamCore
 from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.intervals import Intervals
-from weave.mesh.effects import CloneSeen, Foreign, IncarnationBumped, Resumed
+from weave.mesh.effects import CloneSeen, ForeignEntries, IncarnationBumped, Resumed
 
 if TYPE_CHECKING:
     from tests.sim.node import Node
@@ -179,7 +179,7 @@ class Allocator:
     def on_local_event(self, event: LocalEvent) -> None:
         """Pass on what the router passes on (`weave.router.components`)."""
         match event:
-            case Foreign(channel, changes):
+            case ForeignEntries(channel, changes):
                 self._feed(self.core.outdated(self._in_use(channel, changes), self.node.world.now))
             case IncarnationBumped():
                 pass

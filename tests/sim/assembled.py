@@ -12,7 +12,7 @@ from tests.sim.node import App, Node
 from tests.sim.scribe import Scribe
 from tests.sim.world import World
 from weave.mesh.dialing.neighbours import desired_links, full_mesh_bound, ring_sides
-from weave.mesh.messages import Delta, Group, Unknown
+from weave.mesh.messages import Delta, EntryGroup, UnknownMessage
 from weave.names import PeerName
 
 WARM_UP_S = 8.0
@@ -57,13 +57,13 @@ def _connect(here: Node, there: Node) -> None:
     here.network._connect(here, there, f"{there.ip}:6783")
     end: End = max(here.ends.values(), key=lambda each: each.conn)
     for side in (end, end.peer):
-        side.node._run(side.node.core.message(side.conn, Unknown(0), here.world.now))
+        side.node._run(side.node.core.message(side.conn, UnknownMessage(0), here.world.now))
 
 
-def _topology_of(node: Node) -> list[Group]:
-    held = node.core._gossip.channel("topology").held(node.name)
+def _topology_of(node: Node) -> list[EntryGroup]:
+    held = node.core._gossip.channel("topology").entries_of(node.name)
     assert held is not None
-    return [Group(node.name, node.me.identity, tuple(held.entries.values()))]
+    return [EntryGroup(node.name, node.me.identity, tuple(held.entries.values()))]
 
 
 def _hand_over(node: Node, delta: Delta, now: float) -> None:

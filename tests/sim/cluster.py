@@ -16,7 +16,7 @@ from tests.sim.world import InvariantBroken, World
 from weave.mesh.effects import LocalEvent, PeersChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.peers import MeshConfig
-from weave.mesh.routing.network import Memo
+from weave.mesh.routing.network import RouteCache
 from weave.names import PeerName
 
 HARMLESS = ("unicast without a route", "unicast over a congested link", "message of a later version")
@@ -72,7 +72,7 @@ class Cluster:
     ) -> None:
         self.world = world
         self.network = Network(world)
-        self.memo = Memo.shared()
+        self.memo = RouteCache.shared()
         self.config = config or MeshConfig(channels=(*CHANNELS, ALLOCATION), durable=frozenset({DURABLE, ALLOCATION}))
         self._make_app = make_app
         rng = world.rng("targets")

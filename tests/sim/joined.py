@@ -37,7 +37,7 @@ from weave.features.clusters.state import ClusterState
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.inter_cluster import REGISTRY_CHANNEL, SHARED_CHANNELS
 from weave.mesh.peers import MeshConfig
-from weave.mesh.routing.network import Memo
+from weave.mesh.routing.network import RouteCache
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -183,7 +183,7 @@ class Sites:
         self.events = max(1, size // HOSTS_PER_EVENT)
         self.own, self.inter = CheckedNetwork(world, self._check_own), CheckedNetwork(world, self._check_inter)
         self.allocations: dict[int, tuple[str, str]] = {}
-        self._inter_memo, self._count = Memo.shared(), 0
+        self._inter_memo, self._count = RouteCache.shared(), 0
         self.joined = [self._site(index, f"c{index}", index) for index in range(clusters)]
         self.twin = self._site(clusters, "twin", 1)
         for site in self.joined:
@@ -195,7 +195,7 @@ class Sites:
         ledger.has_unique_owners, ledger.electors = False, min(self.size, MAX_ELECTORS)
         ledger.range = ip_network((int(NETWORK[0]) + block * ledger.range.num_addresses, ledger.range.prefixlen))
         cluster, first, hosts = Cluster(name, (ledger.range,)), index * self.size, []
-        memo = Memo.shared()
+        memo = RouteCache.shared()
         for number in range(first, first + self.size):
             peers = [self.rng.randrange(first, number)] if number > first else []
             mistake = [first - self.size] if index and number == first + 1 else []

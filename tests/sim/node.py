@@ -1,6 +1,6 @@
 """A host: a mesh core with its shell, a disk that forgets what was not synced, and an application on top.
 
-The application sees what a router's parts see (`Changed`, `Deliver`, `PeersChanged`) and acts through the node
+The application sees what a router's parts see (`ChannelChanged`, `Deliver`, `PeersChanged`) and acts through the node
 (`publish`, `send`, `commit`). A crash loses the core, the application's memory and all unsynced writes; a restart
 raises the incarnation, as the router does, before anything else.
 """
@@ -15,19 +15,19 @@ from store.changes import Change, Put
 from tests.sim.fakes import FakeSigner, FakeVerifier, identity_of
 from weave.mesh.core import TABLES, MeshCore
 from weave.mesh.effects import (
-    Changed,
+    ChannelChanged,
     CloneSeen,
-    Close,
+    CloseConnection,
     Commit,
     Deliver,
     Dial,
     Effect,
-    Foreign,
+    ForeignEntries,
     IncarnationBumped,
     LocalEvent,
     PeersChanged,
     Resumed,
-    Send,
+    SendOnConnection,
 )
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.limits import SUSPENDED_S
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from tests.sim.world import World
     from weave.mesh.gossip.entries import ChannelChange
     from weave.mesh.messages import Message
-    from weave.mesh.routing.network import Memo
+    from weave.mesh.routing.network import RouteCache
     from weave.names import PeerName
 
 SYNC_S = 0.004
@@ -87,7 +87,7 @@ class Node:
         make_app: Callable[[Node], App],
         config: MeshConfig,
         targets: tuple[str, ...],
-        memo: Memo,
+        memo: RouteCache,
         disk: Disk | None = None,
         protocol: tuple[int, int] = (3, 3),
     ) -> None:
@@ -147,13 +147,13 @@ class Node:
             features=self.features,
         )
         self.core = MeshCore(
-            me=self.me,
+            local_peer=self.me,
             signer=FakeSigner(self._identity),
             verifier=FakeVerifier(),
             config=self.config,
             rng=self._rng,
             now=self.world.now,
-            memo=self._memo,
+            route_cache=self._memo,
             restored={table: self.disk.read(table) for table in TABLES},
         )
         self.world.note("start", self.ip, incarnation)
@@ -286,11 +286,11 @@ class Node:
 
     def _carry_out(self, effect: Effect) -> None:
         match effect:
-            case Send():
-                end = self.ends.get(effect.conn)
+            case SendOnConnection():
+                end = self.ends.get(effect.connection_id)
                 if end is not None:
                     self.network.send(end, effect.message)
-            case Changed():
+            case ChannelChanged():
                 self.world.note("changed", self.ip, effect.channel, effect.changes)
                 self.app.changed(effect.channel, effect.changes)
             case Deliver():
@@ -299,14 +299,14 @@ class Node:
                 self.app.peers_changed(effect)
             case Commit():
                 self.commit(effect.changes)
-            case Foreign() | IncarnationBumped() | CloneSeen() | Resumed():
+            case ForeignEntries() | IncarnationBumped() | CloneSeen() | Resumed():
                 if isinstance(effect, IncarnationBumped):
                     self._store_incarnation(effect.incarnation)
                 self.app.on_local_event(effect)
             case Dial():
                 self.network.dial(self, effect.target)
-            case Close():
-                end = self.ends.get(effect.conn)
+            case CloseConnection():
+                end = self.ends.get(effect.connection_id)
                 if end is not None:
                     self.network.close(end, effect.reason)
 

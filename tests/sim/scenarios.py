@@ -8,7 +8,7 @@ from tests.sim.cluster import Cluster, Tenants
 from tests.sim.node import Node
 from tests.sim.world import InvariantBroken, World
 from weave.mesh.core import CLONED
-from weave.mesh.messages import Unknown
+from weave.mesh.messages import UnknownMessage
 
 Summary = dict[str, object]
 Scenario = Callable[[World, int], Summary]
@@ -231,7 +231,7 @@ def _make_later_versions_talkative(cluster: Cluster) -> None:
 
     def chat(node: Node) -> None:
         for conn in sorted(node.ends):
-            cluster.network.send(node.ends[conn], Unknown(77))
+            cluster.network.send(node.ends[conn], UnknownMessage(77))
         cluster.world.after(1.0, chat, node)
 
     for node in cluster.nodes[1::2]:

@@ -9,7 +9,7 @@ import pytest
 from tests.sim import scenarios
 from tests.sim.world import InvariantBroken, World
 from weave.mesh.gossip import channel, entries
-from weave.mesh.gossip.entries import Entry
+from weave.mesh.gossip.entries import GossipEntry
 
 pytestmark = pytest.mark.slow
 SIZES = [
@@ -51,7 +51,7 @@ def test_other_seed_gives_another_trace() -> None:
 def test_planted_bug_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A merge that takes the lower version must not survive a single seed."""
 
-    def takes_the_lower(new: Entry, held: Entry) -> bool:
+    def takes_the_lower(new: GossipEntry, held: GossipEntry) -> bool:
         return entries.supersedes(held, new)
 
     monkeypatch.setattr(channel, "supersedes", takes_the_lower)

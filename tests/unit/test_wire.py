@@ -140,7 +140,7 @@ ACCEPTED: list[tuple[Callable[[object, str], object], object]] = [
     (expect_bool, False),
     (expect_bytes, b""),
     (lambda value, what: expect_bytes(value, what, size=2), b"ab"),
-    (lambda value, what: expect_bytes(value, what, most=2), b"a"),
+    (lambda value, what: expect_bytes(value, what, max_len=2), b"a"),
     (expect_str, ""),
     (expect_str, "ä" * 255),
     (expect_list, []),
@@ -163,7 +163,7 @@ REFUSED: list[tuple[Callable[[object, str], object], object]] = [
     (expect_bool, None),
     (expect_bytes, "text"),
     (lambda value, what: expect_bytes(value, what, size=2), b"abc"),
-    (lambda value, what: expect_bytes(value, what, most=2), b"abc"),
+    (lambda value, what: expect_bytes(value, what, max_len=2), b"abc"),
     (expect_str, b"bytes"),
     (expect_str, "a\n"),
     (expect_str, "\x1b[31m"),
@@ -171,7 +171,7 @@ REFUSED: list[tuple[Callable[[object, str], object], object]] = [
     (expect_str, "a" * 256),
     (expect_list, {}),
     (lambda value, what: expect_list(value, what, size=2), [1]),
-    (lambda value, what: expect_list(value, what, most=2), [1, 2, 3]),
+    (lambda value, what: expect_list(value, what, max_len=2), [1, 2, 3]),
     (expect_map, []),
 ]
 

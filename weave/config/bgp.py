@@ -55,7 +55,7 @@ def parse_asn(text: str, option: str) -> int:
     return _number(text, MAX_ASN, f"AS number of {option}")
 
 
-def _number(text: str, most: int, what: str) -> int:
-    if not (text.isascii() and text.isdecimal() and len(text) <= 10 and 0 < int(text) <= most):
-        raise LocalError(f"the {what} should be from 1 to {most}, not {text!r}")
+def _number(text: str, maximum: int, subject: str) -> int:
+    if not (text.isascii() and text.isdecimal() and len(text) <= 10 and 0 < int(text) <= maximum):
+        raise LocalError(f"the {subject} should be from 1 to {maximum}, not {text!r}")
     return int(text)

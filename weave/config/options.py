@@ -73,7 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
     _add_cluster_options(parser.add_argument_group("joined clusters"))
     _add_dns_options(parser.add_argument_group("names"))
     _add_host_options(parser.add_argument_group("this host"))
-    _add_outside_options(parser.add_argument_group("other networks"))
+    _add_external_ip_options(parser.add_argument_group("other networks"))
     return parser
 
 
@@ -278,7 +278,7 @@ def _add_host_options(group: argparse._ArgumentGroup) -> None:
     add("--log-format", choices=("text", "json"), default="text", help="log format (default: %(default)s)")
 
 
-def _add_outside_options(group: argparse._ArgumentGroup) -> None:
+def _add_external_ip_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add(
         "--bgp",

@@ -91,7 +91,7 @@ class Settings:
     """Whether the initial host count is the default: the number of peer arguments plus this host."""
     ipalloc_range: tuple[IPNetwork, ...]
     """One range, or an IPv4 and an IPv6 range in this order. If empty, this router manages no addresses."""
-    range_is_chosen: bool
+    is_explicit_range: bool
     """Whether the operator set the IPAM range. An explicit range may overlap host routes; the default range may not."""
     ipalloc_default_subnet: tuple[IPNetwork, ...]
     """One subnet for each range, in the same order. The default is the whole range."""
@@ -119,7 +119,7 @@ class Settings:
     """Local containers see the source addresses of external clients, even in a masqueraded subnet."""
     no_vxlan: bool
     """All container traffic goes through the sleeve."""
-    sleeve_apart: bool
+    standalone_sleeve: bool
     """The sleeve runs as a standalone process that the router does not start."""
     no_host_firewall: bool
     """Add no rules to the firewall of the host."""
@@ -197,7 +197,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         ipalloc_init=_ipalloc_init(given.ipalloc_init, len(set(given.peers))),
         counts_peers=(given.ipalloc_init or "consensus") == "consensus",
         ipalloc_range=ranges,
-        range_is_chosen=given.ipalloc_range is not None,
+        is_explicit_range=given.ipalloc_range is not None,
         ipalloc_default_subnet=_default_subnets(given.ipalloc_default_subnet or "", ranges),
         cluster=cluster,
         network_range=network,
@@ -216,7 +216,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         route_subnets=given.route_subnets,
         no_masq_local=given.no_masq_local,
         no_vxlan=given.no_vxlan,
-        sleeve_apart=given.sleeve_apart,
+        standalone_sleeve=given.sleeve_apart,
         no_host_firewall=given.no_host_firewall,
         no_flows=given.no_flows,
         flow_cache=_flow_cache(given.flow_cache, environ),
@@ -238,24 +238,24 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     )
 
 
-def _cluster_domain(given: argparse.Namespace) -> str:
-    domain, base = (f"{text.lower().strip('.')}." for text in (given.dns_cluster_domain, given.dns_domain))
+def _cluster_domain(args: argparse.Namespace) -> str:
+    domain, base = (f"{text.lower().strip('.')}." for text in (args.dns_cluster_domain, args.dns_domain))
     if domain == ".":
         return ""
     if not is_registrable(domain) or f".{domain}".endswith(f".{base}") or f".{base}".endswith(f".{domain}"):
         raise LocalError(
-            f"--dns-cluster-domain {given.dns_cluster_domain} should be a domain that does not overlap "
+            f"--dns-cluster-domain {args.dns_cluster_domain} should be a domain that does not overlap "
             f"{base}, such as cluster.local"
         )
     return domain
 
 
-def _dns_addresses(given: argparse.Namespace, ranges: Sequence[IPNetwork]) -> tuple[IPAddress, ...]:
-    words = [word.strip() for word in given.dns_address.split(",") if word.strip()]
+def _dns_addresses(args: argparse.Namespace, ranges: Sequence[IPNetwork]) -> tuple[IPAddress, ...]:
+    words = [word.strip() for word in args.dns_address.split(",") if word.strip()]
     addresses = tuple(_unicast(word, "--dns-address") for word in words)
     if len(addresses) != len(set(addresses)) or len(addresses) > 2 or len({ip.version for ip in addresses}) > 1:
         raise LocalError(
-            f"--dns-address {given.dns_address} should be one address, or two different addresses of "
+            f"--dns-address {args.dns_address} should be one address, or two different addresses of "
             "one family (both IPv4 or both IPv6)"
         )
     for address in addresses:
@@ -264,7 +264,7 @@ def _dns_addresses(given: argparse.Namespace, ranges: Sequence[IPNetwork]) -> tu
                 f"--dns-address {address} is in the container range; choose an address outside it, "
                 "such as 169.254.253.53"
             )
-    return addresses if not given.no_dns else ()
+    return addresses if not args.no_dns else ()
 
 
 def _direct_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
@@ -308,42 +308,42 @@ def _nickname(text: str) -> str:
     return text
 
 
-def _passwords(given: argparse.Namespace, environ: Mapping[str, str]) -> tuple[str, ...]:
-    if given.password is not None and given.password_file is not None:
+def _passwords(args: argparse.Namespace, environ: Mapping[str, str]) -> tuple[str, ...]:
+    if args.password is not None and args.password_file is not None:
         raise LocalError(_TWO_PASSWORDS)
-    first = _first_password(given, environ)
-    others = [_password_from(path) for path in given.accept_password_file]
+    first = _first_password(args, environ)
+    others = [_password_from(path) for path in args.accept_password_file]
     if others and first is None:
         raise LocalError("--accept-password-file needs a primary password: add --password-file")
     return () if first is None else tuple(dict.fromkeys([first, *others]))
 
 
-def _first_password(given: argparse.Namespace, environ: Mapping[str, str]) -> str | None:
-    if given.password_file is not None:
-        return _password_from(given.password_file)
-    if given.password is not None:
-        return _check_password(given.password, "--password")
+def _first_password(args: argparse.Namespace, environ: Mapping[str, str]) -> str | None:
+    if args.password_file is not None:
+        return _password_from(args.password_file)
+    if args.password is not None:
+        return _check_password(args.password, "--password")
     secret = environ.get("WEAVE_PASSWORD")
     return None if secret is None else _check_password(secret, "WEAVE_PASSWORD")
 
 
-def _check_password(secret: str, where: str) -> str:
+def _check_password(secret: str, source: str) -> str:
     """Return the password; raise `LocalError` if it is empty, which would silently disable mesh authentication."""
     if not secret.strip():
-        raise LocalError(f"the password in {where} is empty; to run an open mesh, omit {where}")
+        raise LocalError(f"the password in {source} is empty; to run an open mesh, omit {source}")
     return secret
 
 
-def _password_from(path: str, what: str = "password") -> str:
+def _password_from(path: str, subject: str = "password") -> str:
     """Return the first line of a file."""
     try:
         lines = decode_text(read_file(Path(path), MAX_PASSWORD_FILE_BYTES, allow_pipe=True)).splitlines()
     except OSError as exc:
-        raise LocalError(f"cannot read the {what} file {path}: {exc.strerror}") from exc
+        raise LocalError(f"cannot read the {subject} file {path}: {exc.strerror}") from exc
     except UnicodeDecodeError as exc:
-        raise LocalError(f"cannot read the {what} file {path}: {exc}") from exc
+        raise LocalError(f"cannot read the {subject} file {path}: {exc}") from exc
     if not lines or not lines[0].strip():
-        raise LocalError(f"the {what} file {path} is empty; its first line should be the {what}")
+        raise LocalError(f"the {subject} file {path} is empty; its first line should be the {subject}")
     return lines[0].strip()
 
 
@@ -394,7 +394,7 @@ def _bgp_routers(texts: Sequence[str]) -> tuple[ConfiguredRouter, ...]:
 
 
 def _networks(text: str) -> list[IPNetwork]:
-    return [parse_network(item.strip()) for item in text.split(",") if item.strip()]
+    return [parse_network(entry.strip()) for entry in text.split(",") if entry.strip()]
 
 
 def _ranges(text: str, option: str = "--ipalloc-range") -> tuple[IPNetwork, ...]:
@@ -432,9 +432,9 @@ def _default_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork,
     return tuple(chosen.values())
 
 
-def _port(number: int, option: str, most: int = MAX_PORT) -> int:
-    if not 0 < number <= most:
-        raise LocalError(f"{option} {number} should be a port from 1 to {most}")
+def _port(number: int, option: str, maximum: int = MAX_PORT) -> int:
+    if not 0 < number <= maximum:
+        raise LocalError(f"{option} {number} should be a port from 1 to {maximum}")
     return number
 
 
@@ -535,6 +535,6 @@ def hide_password(argv: Sequence[str]) -> tuple[list[str], str | None]:
     return kept, secret
 
 
-def _is_option(word: str) -> bool:
+def _is_option(argument: str) -> bool:
     """Return whether argparse treats an argument as an option rather than as the value of the previous option."""
-    return len(word) > 1 and word.startswith("-")
+    return len(argument) > 1 and argument.startswith("-")

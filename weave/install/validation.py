@@ -54,7 +54,7 @@ def check_host_networks(settings: Settings, *, is_new_range: bool, is_new_networ
     with Netlink() as netlink:
         addresses = inspection.host_addresses(netlink, devices)
         if is_new_range:
-            if not settings.range_is_chosen:
+            if not settings.is_explicit_range:
                 first_start.refuse_routed(
                     settings.ipalloc_range, lambda range_: inspection.routes_into(netlink, range_, settings.bridge)
                 )

@@ -79,7 +79,7 @@ class Allocators:
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:
         """Start allocating an IP; the caller may configure the IP locally before the allocation is written to disk."""
         self._before_request()
-        return (self._first if subnet is None else self._of(subnet.version)).reserve(ident, subnet)
+        return (self._first if subnet is None else self._service_for(subnet.version)).reserve(ident, subnet)
 
     async def claim(self, ident: str, interface: IPInterface) -> None:
         """Allocate one specific address to `ident`; raise `AddressTaken` if it is in use; may block forever."""
@@ -88,7 +88,7 @@ class Allocators:
     def reserve_one(self, ident: str, interface: IPInterface) -> Reservation:
         """Start allocating a specific IP; the caller may configure the IP before the allocation is written to disk."""
         self._before_request()
-        return self._of(interface.version).reserve_one(ident, interface)
+        return self._service_for(interface.version).reserve_one(ident, interface)
 
     async def release(self, ident: str, address: IPAddress | None = None) -> None:
         """Release one or all addresses of `ident`; raise `AddressNotHeld` if the address is not allocated to it."""
@@ -121,11 +121,11 @@ class Allocators:
 
     def owned(self) -> dict[str, list[IPInterface]]:
         """Return all addresses allocated on this host, keyed by ident (usually a container id)."""
-        found: dict[str, list[IPInterface]] = {}
+        by_owner: dict[str, list[IPInterface]] = {}
         for service in self._services.values():
-            for ident, addresses in service.owned().items():
-                found.setdefault(ident, []).extend(addresses)
-        return found
+            for owner_id, addresses in service.owned().items():
+                by_owner.setdefault(owner_id, []).extend(addresses)
+        return by_owner
 
     def own_blocks(self) -> list[IPNetwork]:
         """Return the CIDR blocks that this peer owns, in all address families."""
@@ -203,9 +203,12 @@ class Allocators:
             service.clone_seen(has_clone)
 
     # The names of earlier releases.
-    surrender, doubt, keep_apart, expect_nobody = hand_over, resync, set_exclusions, assume_standalone
+    surrender = hand_over
+    doubt = resync
+    keep_apart = set_exclusions
+    expect_nobody = assume_standalone
 
-    def _of(self, family: int) -> IpamService:
+    def _service_for(self, family: int) -> IpamService:
         service = self._services.get(family)
         if service is None:
             raise LocalError(f"this router manages no IPv{family} addresses; add such a range to --ipalloc-range")

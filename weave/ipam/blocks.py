@@ -42,9 +42,9 @@ def blocks_between(start: int, end: int) -> Iterator[Block]:
         start += size
 
 
-def largest_block(start: int, end: int, most: int) -> Block | None:
-    """Return the largest CIDR block of at most `most` addresses in an interval, preferring higher addresses."""
-    size = 1 << (min(end - start, most).bit_length() - 1) if min(end - start, most) > 0 else 0
+def largest_block(start: int, end: int, max_addresses: int) -> Block | None:
+    """Return the largest CIDR block of up to `max_addresses` addresses in an interval, preferring higher addresses."""
+    size = 1 << (min(end - start, max_addresses).bit_length() - 1) if min(end - start, max_addresses) > 0 else 0
     while size:
         aligned = (end - size) & -size
         if aligned >= start:
@@ -53,7 +53,7 @@ def largest_block(start: int, end: int, most: int) -> Block | None:
     return None
 
 
-class AddressRange:
+class AllocationRange:
     """The IP allocation range; converts its addresses between integers, address objects and bytes."""
 
     def __init__(self, network: IPNetwork) -> None:
@@ -69,11 +69,11 @@ class AddressRange:
         """Return whether an address lies in the range."""
         return self.start <= address < self.end
 
-    def only(self, addresses: Iterable[int]) -> list[int]:
+    def within_range(self, addresses: Iterable[int]) -> list[int]:
         """Filter the given addresses to those within the allocation range, and sort them."""
         return sorted(address for address in addresses if self.start <= address < self.end)
 
-    def holds(self, start: int, size: int) -> bool:
+    def contains_block(self, start: int, size: int) -> bool:
         """Return whether this start and size form an aligned CIDR block within the range."""
         return is_aligned(start, size) and self.start <= start and start + size <= self.end
 

@@ -14,14 +14,21 @@ from typing import TYPE_CHECKING
 from store.changes import Change
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AddressRange, Block
+from weave.ipam.blocks import AllocationRange, Block
 from weave.ipam.bootstrap.bootstrap import Bootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.modes import InitMode, Seed
 from weave.ipam.bootstrap.startup_sync import StartupSync
 from weave.ipam.effects import Effect
-from weave.ipam.encoding.entries import AnyEntry, EntryKeys, HintEntry, InitialAllocationEntry, JoiningEntry, RangeEntry
-from weave.ipam.encoding.rows import Rows
+from weave.ipam.encoding.entries import (
+    AnyEntry,
+    EntryKeys,
+    FreeSpaceEntry,
+    InitialAllocationEntry,
+    JoiningEntry,
+    RangeEntry,
+)
+from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.limits import (
     CLONE_DETECTION_S,
     CLONE_SUSPECT_HOLD_S,
@@ -34,7 +41,7 @@ from weave.ipam.member import RingMember
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.requests.address_requests import AddressRequest, AddressRequests
 from weave.ipam.requests.takeovers import alive_error
-from weave.ipam.space import Space
+from weave.ipam.space import AddressPool
 from weave.ipam.status import CLONED, IpamStatus
 from weave.names import PeerName
 
@@ -59,8 +66,9 @@ class IpamCore(IpamStatus):
         is_copied: bool = False,
     ) -> None:
         """Create the allocator. `is_copied` marks a state file that was restored or cloned, and so may be stale."""
-        address_range, space = AddressRange(range_), Space()
-        self._rows = Rows(address_range)
+        address_range = AllocationRange(range_)
+        space = AddressPool()
+        self._rows = RowCodec(address_range)
         state = self._rows.read(stored)
         for address, allocation in state.used:
             space.take(address, allocation)
@@ -80,7 +88,7 @@ class IpamCore(IpamStatus):
         self._keys = EntryKeys(address_range)
         self._early_ranges: dict[tuple[PeerName, Block], RangeEntry] = {}
         """Ranges that peers published before this peer had a ring."""
-        self._has_met_others = False
+        self._has_seen_peers = False
         """Whether any other peer was reachable since the start."""
         self._member: RingMember | None = None
         if state.initial is not None:
@@ -108,7 +116,7 @@ class IpamCore(IpamStatus):
         pauses for `CLONE_DETECTION_S`, which is long enough to detect a running clone.
         """
         self.space.share()
-        for address in self.address_range.only(in_use):
+        for address in self.address_range.within_range(in_use):
             self.space.suspect(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
         return self.resync(now, CLONE_DETECTION_S)
 
@@ -118,7 +126,7 @@ class IpamCore(IpamStatus):
         Call this after a system suspend, during which another peer may have taken over this peer's address ranges. The
         sync lasts at least `settle_s`, so that gossip can converge.
         """
-        if self._member is not None and (self._has_met_others or self._member.ownership.has_other_owners()):
+        if self._member is not None and (self._has_seen_peers or self._member.ownership.has_other_owners()):
             self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S, settle_s)
         return self._finish(now)
 
@@ -192,7 +200,7 @@ class IpamCore(IpamStatus):
 
     def roll_back(self, changes: Sequence[Change], now: float) -> list[Effect]:
         """Release the IPs that these database changes would have allocated, because the changes cannot be stored."""
-        for address, allocation in self._rows.taken(changes):
+        for address, allocation in self._rows.allocated_addresses(changes):
             if self.space.allocation(address) == allocation:
                 self.space.drop(address, now)
                 self._outbox.persist([self._rows.unused(address)])
@@ -228,7 +236,10 @@ class IpamCore(IpamStatus):
         return self._finish(now)
 
     # The names of earlier releases.
-    surrender, doubt, keep_apart, expect_nobody = hand_over, resync, set_exclusions, assume_standalone
+    surrender = hand_over
+    doubt = resync
+    keep_apart = set_exclusions
+    expect_nobody = assume_standalone
     take_back = roll_back
 
     def _attempt(self, request: int, action: Callable[[], None], now: float) -> list[Effect]:
@@ -238,20 +249,21 @@ class IpamCore(IpamStatus):
             self._outbox.answer(request, error)
         return self._finish(now)
 
-    def _serve(self, request: int, spec: AddressRequest) -> None:
+    def _serve(self, request: int, address_request: AddressRequest) -> None:
         """Answer a request for an address immediately if possible; otherwise queue it."""
-        requests, member = self.address_requests, self._member
-        outcome = requests.known(spec)
-        if outcome is None and requests.is_outside(spec):
-            outcome = requests.take(spec, spec.low)
+        requests = self.address_requests
+        member = self._member
+        outcome = requests.existing_allocation(address_request)
+        if outcome is None and requests.is_outside(address_request):
+            outcome = requests.take(address_request, address_request.low)
         if outcome is None and member is not None and member.handover.is_leaving:
             raise LocalError("IPAM request refused: this peer is leaving the network")
         if outcome is None and self.has_clone:
             raise LocalError(CLONED)
         if outcome is None and self.is_active():
-            outcome = requests.serve(spec)
+            outcome = requests.serve(address_request)
         if outcome is None:
-            requests.wait(request, spec)
+            requests.wait(request, address_request)
         else:
             self._outbox.answer(request, outcome)
 
@@ -272,17 +284,18 @@ class IpamCore(IpamStatus):
         self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str], now: float
     ) -> list[Effect]:
         """Update the set of reachable peers and the nicknames of all known peers."""
-        before, self.reachable = self.reachable, reachable - {self.me}
+        before = self.reachable
+        self.reachable = reachable - {self.me}
         self.nicknames = dict(nicknames)
         self.bootstrap.peers_changed(self.reachable)
         self.bootstrap.paxos.wake(now)
         if self._member is not None:
             self._member.peers_added(self.reachable - before, now)
-            if self.reachable and not before and self._has_met_others and self._member.ring_peers():
+            if self.reachable and not before and self._has_seen_peers and self._member.ring_peers():
                 self.startup_sync.start(now)  # the local space may have been taken over during the partition
             self._member.has_changed = True
             self._member.compare_rings()
-        self._has_met_others |= bool(self.reachable)
+        self._has_seen_peers |= bool(self.reachable)
         return self._finish(now)
 
     def targets_changed(self, targets: frozenset[PeerName], now: float) -> list[Effect]:
@@ -329,12 +342,12 @@ class IpamCore(IpamStatus):
 
         If the entry shows that `peer` has gained free addresses, also retry the pending space requests to `peer`.
         """
-        if not isinstance(entry, HintEntry):
+        if not isinstance(entry, FreeSpaceEntry):
             return isinstance(entry, InitialAllocationEntry | JoiningEntry)
         if self._member is None:
             return False
-        before = self.bootstrap.hints.get(peer)
-        if before is None or entry.bits > before.bits:
+        before = self.bootstrap.free_space_hints.get(peer)
+        if before is None or entry.free_bits > before.free_bits:
             self._member.space_requests.wake([peer], now)
         local = self._member.ownership.initial.ring_id
         return self.is_superseded or entry.ring_id != local or (before is not None and before.ring_id != local)
@@ -366,7 +379,8 @@ class IpamCore(IpamStatus):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
             self.startup_sync.start(now)  # a previous process of this peer may have owned a part of the ring
-        early, self._early_ranges = self._early_ranges, {}
+        early = self._early_ranges
+        self._early_ranges = {}
         member.ranges_changed([(owner, early[owner, block]) for owner, block in sorted(early)], now)
         member.compare_rings()
 

@@ -57,18 +57,18 @@ class Intervals:
         index = bisect_right(self._ends, low)
         if index == len(self._ends):
             return None
-        found = max(low, self._starts[index])
-        return found if found < high else None
+        lowest = max(low, self._starts[index])
+        return lowest if lowest < high else None
 
     def last(self, low: int, high: int) -> int | None:
         """Return the highest integer in the set between `low` and `high`, or None."""
         index = bisect_left(self._starts, high) - 1
         if index < 0:
             return None
-        found = min(high, self._ends[index]) - 1
-        return found if found >= low else None
+        highest = min(high, self._ends[index]) - 1
+        return highest if highest >= low else None
 
-    def around(self, number: int) -> tuple[int, int] | None:
+    def containing(self, number: int) -> tuple[int, int] | None:
         """Return the interval that contains a number, or None."""
         index = bisect_right(self._starts, number) - 1
         is_member = index >= 0 and number < self._ends[index]
@@ -83,15 +83,15 @@ class Intervals:
         """Return how many integers between `low` and `high` are in the set."""
         return sum(end - start for start, end in self.between(low, high))
 
-    def condensed(self, most: int) -> tuple[tuple[int, int], ...]:
-        """Return at most `most` intervals that cover the set, merging the closest intervals first."""
+    def condensed(self, max_count: int) -> tuple[tuple[int, int], ...]:
+        """Return at most `max_count` intervals that cover the set, merging the closest intervals first."""
         intervals = list(self)
         gaps = sorted(range(1, len(intervals)), key=lambda index: intervals[index][0] - intervals[index - 1][1])
-        closed = set(gaps[: max(0, len(intervals) - most)])
-        found: list[tuple[int, int]] = []
+        closed = set(gaps[: max(0, len(intervals) - max_count)])
+        merged: list[tuple[int, int]] = []
         for index, (start, end) in enumerate(intervals):
-            found.append((found.pop()[0], end) if index in closed else (start, end))
-        return tuple(found)
+            merged.append((merged.pop()[0], end) if index in closed else (start, end))
+        return tuple(merged)
 
     def _replace(self, low: int, high: int, intervals: list[tuple[int, int]]) -> None:
         self.total -= sum(self._ends[low:high]) - sum(self._starts[low:high])

@@ -20,8 +20,8 @@ from weave.ipam.encoding.messages import (
     HandoverMessage,
     Message,
     RequestSpace,
-    View,
     ViewRequest,
+    ViewResponse,
     decode,
 )
 from weave.ipam.errors import AddressTaken
@@ -124,7 +124,8 @@ class RingMember:
 
     def compare_rings(self) -> None:
         """Check whether another IPAM ring takes precedence over this ring. If not, retry the pending requests."""
-        initial, bootstrap = self.ownership.initial, self._core.bootstrap
+        initial = self.ownership.initial
+        bootstrap = self._core.bootstrap
         bootstrap.publish_joining(initial)
         other = bootstrap.competing_ring(initial)
         self._core.is_superseded = other is not None and (
@@ -168,7 +169,7 @@ class RingMember:
             case RequestSpace():
                 self._on_request(source, message)
             case GrantSpace():
-                if self.space_requests.answered(source, message.nonce, granted=True) is None:
+                if self.space_requests.record_reply(source, message.nonce, granted=True) is None:
                     self._core.refused[UNSOLICITED] += 1
                 else:
                     self._merge(message.ranges, now)
@@ -179,7 +180,7 @@ class RingMember:
                     self._send(source, DenySpace(message.nonce, Denial.LATER))
                 else:
                     self._send(source, self.takeovers.view_for(source, message))
-            case View():
+            case ViewResponse():
                 self._on_view(source, message, now)
             case HandoverMessage():
                 self._merge(message.ranges, now)
@@ -191,11 +192,11 @@ class RingMember:
             self._send(source, DenySpace(request.nonce, Denial.LATER))
 
     def _on_deny(self, source: PeerName, deny: DenySpace, now: float) -> None:
-        bounds = self.space_requests.answered(
+        bounds = self.space_requests.record_reply(
             source, deny.nonce, granted=False, is_postponed=deny.reason is Denial.LATER
         )
         if bounds is None:
-            was_expected = self.takeovers.denied(source, deny.nonce) or self.handover.answered(
+            was_expected = self.takeovers.denied(source, deny.nonce) or self.handover.record_reply(
                 source, deny.nonce, stays=False
             )
             self._core.refused[UNSOLICITED] += not was_expected
@@ -204,20 +205,23 @@ class RingMember:
         if deny.reason is not Denial.IN_USE:
             return
         if bounds[0] in self._core.space.unowned:
-            self._core.contested[bounds[0]] = f"{deny.ident} on {self._core.name(source)}"
+            self._core.contested[bounds[0]] = f"{deny.owner_id} on {self._core.name(source)}"
         for request, spec in list(self._core.address_requests.pending.items()):
             if spec.claimed is not None and spec.bounds == bounds:
                 self._core.address_requests.end(
-                    request, AddressTaken(f"{spec.claimed.ip} is in use by {deny.ident} on {self._core.name(source)}")
+                    request,
+                    AddressTaken(f"{spec.claimed.ip} is in use by {deny.owner_id} on {self._core.name(source)}"),
                 )
 
-    def _on_view(self, source: PeerName, view: View, now: float) -> None:
+    def _on_view(self, source: PeerName, view: ViewResponse, now: float) -> None:
         if self._startup_sync.is_answer(view.nonce):
             hold_s = limits.CLONE_SUSPECT_HOLD_S if self._core.space.may_be_copy else limits.SUSPECT_HOLD_S
             for start, end in view.in_use:
                 self._core.space.suspect(start, end, now + hold_s)
             self.has_changed |= self._startup_sync.answered(now)
-        elif not (self.takeovers.view_received(source, view) or self.handover.answered(source, view.nonce, stays=True)):
+        elif not (
+            self.takeovers.view_received(source, view) or self.handover.record_reply(source, view.nonce, stays=True)
+        ):
             self._core.refused[UNSOLICITED] += 1
             return
         self._merge(view.ranges, now)
@@ -233,7 +237,7 @@ class RingMember:
         if self.has_changed:
             self.has_changed = False
             requests.serve_pending()
-        self.space_requests.keep(requests.unserved(), self._unowned() if self._core.space.unowned else ())
+        self.space_requests.set_needed(requests.unserved(), self._unowned() if self._core.space.unowned else ())
         for step in self.space_requests.step(self._weights, now):
             if step.query is not None and step.peer is not None:
                 self._send(step.peer, step.query)
@@ -242,10 +246,11 @@ class RingMember:
 
     def _unowned(self) -> list[tuple[int, int]]:
         """Return the address intervals that local containers use but other peers own."""
-        space, contested = self._core.space, self._core.contested
+        space = self._core.space
+        contested = self._core.contested
         for address in contested.keys() - space.unowned:
             del contested[address]
-        runs = Intervals((address, address + 1) for address in self._core.address_range.only(space.unowned))
+        runs = Intervals((address, address + 1) for address in self._core.address_range.within_range(space.unowned))
         parts = [
             (at, min(at + limits.MAX_RECLAIM, end))
             for start, end in runs
@@ -263,9 +268,9 @@ class RingMember:
                 size = min(high, segment.end) - max(low, segment.start)
                 weights[owner] = weights.get(owner, 0) + size
         for owner in weights:
-            hint = self._core.bootstrap.hints.get(owner)
+            hint = self._core.bootstrap.free_space_hints.get(owner)
             if hint is not None:
-                weights[owner] = min(weights[owner], (1 << hint.bits) / 2) if hint.bits else LOW_WEIGHT
+                weights[owner] = min(weights[owner], (1 << hint.free_bits) / 2) if hint.free_bits else LOW_WEIGHT
         return weights
 
     def ring_peers(self) -> list[PeerName]:

@@ -7,7 +7,7 @@ published, sent or answered before the changes that it depends on are durable.
 from collections.abc import Iterable
 
 from store.changes import Change
-from weave.ipam.blocks import AddressRange
+from weave.ipam.blocks import AllocationRange
 from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
 from weave.ipam.encoding import messages
 from weave.names import PeerName
@@ -16,7 +16,7 @@ from weave.names import PeerName
 class PendingEffects:
     """Queues the side effects of the current IPAM event, and tracks the gossip entries that this peer has published."""
 
-    def __init__(self, address_range: AddressRange) -> None:
+    def __init__(self, address_range: AllocationRange) -> None:
         self.published: dict[bytes, bytes] = {}
         """The local entries in the gossip channel, including those whose effects have not been executed yet."""
         self._address_range = address_range
@@ -60,5 +60,6 @@ class PendingEffects:
         effects = self._effects
         if self._rows:
             effects = [Persist(tuple(self._rows)), *effects]
-        self._rows, self._effects = [], []
+        self._rows = []
+        self._effects = []
         return effects

@@ -7,13 +7,13 @@ the new owner does, so that the transfer is not lost.
 
 from collections.abc import Collection, Iterable
 
-from weave.ipam.blocks import AddressRange, Block
+from weave.ipam.blocks import AllocationRange, Block
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import EntryKeys, encode_range
-from weave.ipam.encoding.rows import Rows
+from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.ring import Range, Ring, Segment
-from weave.ipam.space import Space
+from weave.ipam.space import AddressPool
 from weave.names import PeerName
 
 
@@ -22,10 +22,10 @@ class Ownership:
 
     def __init__(
         self,
-        me: PeerName,
-        address_range: AddressRange,
+        local_peer: PeerName,
+        address_range: AllocationRange,
         initial: InitialAllocation,
-        space: Space,
+        space: AddressPool,
         outbox: PendingEffects,
     ) -> None:
         self.ring = Ring(address_range, initial)
@@ -35,11 +35,11 @@ class Ownership:
         """The segments that this peer owns, in address order."""
         self.disputed: dict[Block, Range] = {}
         """The losing record of each block that two peers changed concurrently."""
-        self._me = me
+        self._local_peer = local_peer
         self._outbox = outbox
         self._keys = EntryKeys(address_range)
-        self._rows = Rows(address_range)
-        self._copies: dict[Block, Range] = {}
+        self._rows = RowCodec(address_range)
+        self._gossiped_ranges: dict[Block, Range] = {}
         self._update_owned()
 
     def restore(self, ranges: Iterable[Range]) -> None:
@@ -64,34 +64,34 @@ class Ownership:
 
     def reserve_for(self, peer: PeerName) -> None:
         """Reserve locally owned addresses that another peer's containers still use."""
-        found = [
+        addresses = [
             address
             for address, peers in self.space.announced()
             if peer in peers and address in self.space.owned and self.space.allocation(address) is None
         ]
-        for address in found:
+        for address in addresses:
             self.space.reserve(address, peer)
-        self._outbox.persist([self._rows.reserved(address, peer) for address in found])
+        self._outbox.persist([self._rows.reserved(address, peer) for address in addresses])
 
     def end_reservations(self, peers: Collection[PeerName], until: float) -> None:
         """End the IP reservations of peers that were considered dead but are reachable again.
 
         This host does not allocate those IPs before the time `until`, so that the peers can reclaim them.
         """
-        found = [address for address, peer in sorted(self.space.reserved.items()) if peer in peers]
-        for address in found:
+        addresses = [address for address, peer in sorted(self.space.reserved.items()) if peer in peers]
+        for address in addresses:
             self.space.end_reservation(address, until)
-        self._outbox.persist([self._rows.unused(address) for address in found])
+        self._outbox.persist([self._rows.unused(address) for address in addresses])
 
     def receive(self, publisher: PeerName, block: Block, range_: Range | None) -> None:
         """Record that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
         if range_ is not None and range_.owner == publisher:
-            self._copies[block] = range_
+            self._gossiped_ranges[block] = range_
         self._publish(block)
 
     def is_published_by_owner(self, range_: Range) -> bool:
         """Return whether a range's owner gossips the range at this version or a newer version."""
-        copy = self._copies.get(range_.block)
+        copy = self._gossiped_ranges.get(range_.block)
         return copy is not None and copy.rank >= range_.rank
 
     def size_of(self, owner: PeerName) -> int:
@@ -100,7 +100,7 @@ class Ownership:
 
     def has_other_owners(self) -> bool:
         """Return whether another peer owns any part of the range."""
-        return any(segment.range.owner != self._me for segment in self.ring.segments())
+        return any(segment.range.owner != self._local_peer for segment in self.ring.segments())
 
     def _merge(self, new: Range) -> bool:
         old = self.ring.get(new.block)
@@ -115,10 +115,10 @@ class Ownership:
 
     def _affects_owned_space(self, new: Range) -> bool:
         """Return whether a new ring record may change the address space that this peer owns."""
-        return new.owner == self._me or self.space.owned.count(new.block.start, new.block.end) > 0
+        return new.owner == self._local_peer or self.space.owned.count(new.block.start, new.block.end) > 0
 
     def _update_owned(self) -> None:
-        local = tuple(self.ring.of(self._me))
+        local = tuple(self.ring.of(self._local_peer))
         if local != self.segments:
             self.segments = local
             self.space.own(local)
@@ -129,7 +129,10 @@ class Ownership:
         is_due = (
             held is not None
             and held.version > 0
-            and (held.owner == self._me or (held.writer == self._me and not self.is_published_by_owner(held)))
+            and (
+                held.owner == self._local_peer
+                or (held.writer == self._local_peer and not self.is_published_by_owner(held))
+            )
         )
         value = encode_range(self.initial.ring_id, held) if is_due and held is not None else None
         self._outbox.publish(self._keys.range(block), value)

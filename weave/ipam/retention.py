@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
 from weave.errors import RemoteError
-from weave.ipam.blocks import AddressRange, Block
+from weave.ipam.blocks import AllocationRange, Block
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import AnyEntry, InitialAllocationEntry, RangeEntry, VoteEntry, decode_entry
 from weave.ipam.limits import SEED_COPIES
@@ -59,10 +59,10 @@ def _decode_or_none(key: bytes, value: bytes) -> AnyEntry | None:
 
 
 def _space_owners(initial: InitialAllocation, records: _Records) -> set[PeerName]:
-    address_range = AddressRange(initial.network)
+    address_range = AllocationRange(initial.network)
     ring = Ring(address_range, initial)
     for _, record in records:
-        if address_range.holds(record.block.start, record.block.size):
+        if address_range.contains_block(record.block.start, record.block.size):
             ring.merge(record)
     return {segment.range.owner for segment in ring.segments()}
 

@@ -27,7 +27,7 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from weave.ipam.blocks import AddressRange, Block, blocks_between
+from weave.ipam.blocks import AllocationRange, Block, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
 from weave.names import PeerName
@@ -74,7 +74,7 @@ class Segment:
 class Ring:
     """One peer's copy of the IPAM ring, which maps address blocks to the peers that own them."""
 
-    def __init__(self, address_range: AddressRange, initial: InitialAllocation) -> None:
+    def __init__(self, address_range: AllocationRange, initial: InitialAllocation) -> None:
         self.address_range = address_range
         self.initial = initial
         self.written = 0
@@ -102,15 +102,15 @@ class Ring:
     def at(self, address: int) -> Range:
         """Return the most specific ring record that contains an address. That record determines the address's owner."""
         for size in self._sizes:
-            found = self._by_size[size].get(address & -size)
-            if found is not None:
-                return found
+            range_ = self._by_size[size].get(address & -size)
+            if range_ is not None:
+                return range_
         raise AssertionError(f"{address} is outside the address range of the IPAM ring")
 
     def segments(self) -> tuple[Segment, ...]:
         """Return all segments of the ring, sorted by address."""
         if self._segments is None:
-            self._segments = tuple(self._sweep())
+            self._segments = tuple(self._compute_segments())
             self._starts = [segment.start for segment in self._segments]
         return self._segments
 
@@ -129,15 +129,17 @@ class Ring:
 
     def ranges(self) -> list[Range]:
         """Return the ring records written since the initial allocation, sorted by address."""
-        found = [range_ for by_start in self._by_size.values() for range_ in by_start.values() if range_.version]
-        return sorted(found, key=lambda range_: (range_.block.start, -range_.block.size))
+        written = [range_ for by_start in self._by_size.values() for range_ in by_start.values() if range_.version]
+        return sorted(written, key=lambda range_: (range_.block.start, -range_.block.size))
 
-    def around(self, low: int, high: int, most: int) -> list[Range]:
-        """Return up to `most` ring records that overlap an address interval, except those of the initial allocation."""
-        found = {segment.range.block: segment.range for segment in self.between(low, high) if segment.range.version}
-        return [found[block] for block in sorted(found)][:most]
+    def overlapping(self, low: int, high: int, max_count: int) -> list[Range]:
+        """Return up to `max_count` ring records that overlap an interval, except those of the initial allocation."""
+        by_block = {segment.range.block: segment.range for segment in self.between(low, high) if segment.range.version}
+        return [by_block[block] for block in sorted(by_block)][:max_count]
 
-    def transfer(self, segment: Segment, block: Block, successor: PeerName, writer: PeerName, bump: int = 1) -> Range:
+    def transfer(
+        self, segment: Segment, block: Block, successor: PeerName, writer: PeerName, version_increment: int = 1
+    ) -> Range:
         """Build the ring record that transfers `block` to `successor`. The caller must merge it into the ring.
 
         `block` must lie within `segment`. That guarantees that no more specific ring record overlaps the block.
@@ -145,14 +147,14 @@ class Ring:
         assert segment.start <= block.start
         assert block.end <= segment.end
         base = segment.range.version if block == segment.range.block else 0
-        return Range(block, successor, base + bump, writer)
+        return Range(block, successor, base + version_increment, writer)
 
     def transfer_all(
-        self, segments: list[Segment], successor: PeerName, writer: PeerName, bump: int = 1
+        self, segments: list[Segment], successor: PeerName, writer: PeerName, version_increment: int = 1
     ) -> list[Range]:
         """Return the ring records that transfer whole segments to `successor`; the caller must merge them."""
         return [
-            self.transfer(segment, block, successor, writer, bump)
+            self.transfer(segment, block, successor, writer, version_increment)
             for segment in segments
             for block in blocks_between(segment.start, segment.end)
         ]
@@ -165,7 +167,7 @@ class Ring:
         by_start[new.block.start] = new
         self._segments = None
 
-    def _sweep(self) -> Iterator[Segment]:
+    def _compute_segments(self) -> Iterator[Segment]:
         """Yield all segments of the ring in address order.
 
         `stack` holds the nested blocks that contain the current address. Each block is paired with the number of times

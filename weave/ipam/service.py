@@ -115,7 +115,8 @@ class IpamService:
         core = self._make_core({table: await self._store.read(table) for table in self._tables})
         self.core = core
         self._take(core, core.start(trio.current_time()))
-        early, self._early = self._early, []
+        early = self._early
+        self._early = []
         for event in early:
             self._take(core, event(core, trio.current_time()))
         async with trio.open_nursery() as nursery:
@@ -235,7 +236,10 @@ class IpamService:
         self._dispatch(lambda core, now: core.clone_seen(has_clone, now))
 
     # The names of earlier releases.
-    surrender, doubt, keep_apart, expect_nobody = hand_over, resync, set_exclusions, assume_standalone
+    surrender = hand_over
+    doubt = resync
+    keep_apart = set_exclusions
+    expect_nobody = assume_standalone
 
     # --- calling the core ------------------------------------------------------------------------------------------
 
@@ -257,7 +261,8 @@ class IpamService:
         for effect in effects:
             if isinstance(effect, Answer) and effect.request in self._calls:
                 call = self._calls[effect.request]
-                call.outcome, call.is_decided = effect.outcome, True
+                call.outcome = effect.outcome
+                call.is_decided = True
                 if needs_no_disk:
                     self._end(effect.request, effect.outcome)
         if effects:
@@ -276,7 +281,8 @@ class IpamService:
 
     def _submit(self, submit: Submit) -> tuple[int, _Call]:
         core = self._running()
-        request, call = self._next_request, _Call()
+        request = self._next_request
+        call = _Call()
         self._next_request += 1
         self._calls[request] = call
         self._take(core, submit(core, request, trio.current_time()))
@@ -418,7 +424,8 @@ class IpamService:
         now = trio.current_time()
         if now < self._reported_at + STATUS_INTERVAL_S:
             return self._reported_at + STATUS_INTERVAL_S - now
-        status, self._reported_at = core.status(), now
+        status = core.status()
+        self._reported_at = now
         if status == self._status:
             return inf
         level = logging.WARNING if status.startswith("conflict") else logging.INFO

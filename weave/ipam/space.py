@@ -35,19 +35,19 @@ Skip: TypeAlias = Callable[[int], tuple[int, int] | None]
 """Returns the interval around an address that must not be allocated, or None."""
 
 
-def nothing(_address: int) -> None:
+def skip_none(_address: int) -> None:
     """The default allocation filter, which excludes no address."""
 
 
 @dataclass(frozen=True, slots=True)
 class Allocation:
-    """The allocation of one IP: its owner (`ident`, usually a container ID), and the prefix length of its subnet."""
+    """The allocation of one IP: its owner (`owner_id`, usually a container ID), and the prefix length of its subnet."""
 
-    ident: str
+    owner_id: str
     prefix: int
 
 
-class Space:
+class AddressPool:
     """The address pool of one peer."""
 
     def __init__(self) -> None:
@@ -65,9 +65,9 @@ class Space:
         """The owned space that is allocated in the normal direction, not reversed by a takeover."""
         self._copied = Intervals()
         self._used: dict[int, Allocation] = {}
-        self._by_ident: dict[str, dict[int, int]] = {}
-        self._holds: list[tuple[float, int]] = []
-        self._held_until: dict[int, float] = {}
+        self._by_owner: dict[str, dict[int, int]] = {}
+        self._reuse_delays: list[tuple[float, int]] = []
+        self._blocked_until: dict[int, float] = {}
         self._quarantined: list[tuple[float, int, int]] = []
         self._suspect: list[tuple[float, int, int]] = []
         self._announced: dict[int, frozenset[PeerName]] = {}
@@ -84,18 +84,18 @@ class Space:
         """Return the allocation of an address, or None."""
         return self._used.get(address)
 
-    def of(self, ident: str) -> dict[int, int]:
-        """Return the IPs allocated to `ident` (usually a container ID), with their prefix lengths."""
-        return self._by_ident.get(ident, {})
+    def of(self, owner_id: str) -> dict[int, int]:
+        """Return the IPs allocated to `owner_id` (usually a container ID), with their prefix lengths."""
+        return self._by_owner.get(owner_id, {})
 
     def allocations(self) -> Iterator[tuple[int, Allocation]]:
         """Yield all allocated addresses with their allocations, sorted."""
         for address in sorted(self._used):
             yield address, self._used[address]
 
-    def idents(self) -> list[str]:
+    def owner_ids(self) -> list[str]:
         """Return the owner IDs (usually container IDs) that have an allocated IP, sorted."""
-        return sorted(self._by_ident)
+        return sorted(self._by_owner)
 
     def announcers(self, address: int) -> frozenset[PeerName]:
         """Return the remote peers that announce this address as in use."""
@@ -117,16 +117,18 @@ class Space:
 
     # --- choosing ------------------------------------------------------------------------------------------------
 
-    def next_free(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
+    def next_free(self, low: int, high: int, skip: Skip = skip_none, *, from_top: bool = False) -> int | None:
         """Return the lowest free address between `low` and `high` (the highest with `from_top`), or None.
 
         Each takeover of a range from a dead peer reverses the order in which the range is allocated. Reversed ranges
         are searched last, from the opposite end. Ranges that another host may also allocate from are skipped; see
-        `last_resort`.
+        `fallback_address`.
         """
-        return self._choose(low, high, lambda each: skip(each) or self._shared_around(each), from_top=from_top)
+        return self._choose(
+            low, high, lambda candidate: skip(candidate) or self._shared_around(candidate), from_top=from_top
+        )
 
-    def last_resort(self, low: int, high: int, skip: Skip = nothing, *, from_top: bool = False) -> int | None:
+    def fallback_address(self, low: int, high: int, skip: Skip = skip_none, *, from_top: bool = False) -> int | None:
         """Return a fallback address between `low` and `high`, for use when no peer has free addresses; or None.
 
         In order of preference:
@@ -136,12 +138,14 @@ class Space:
         3. Recently released addresses that are not yet due for reuse, oldest first.
         4. Addresses reserved for a dead peer's containers.
         """
-        found = self._choose(low, high, lambda each: skip(each) or self._copied.around(each), from_top=from_top)
-        if found is None:
-            found = self._choose(low, high, skip, from_top=not from_top)
-        if found is not None:
-            return found
-        held = [(until, address) for address, until in self._held_until.items() if low <= address < high]
+        address = self._choose(
+            low, high, lambda candidate: skip(candidate) or self._copied.containing(candidate), from_top=from_top
+        )
+        if address is None:
+            address = self._choose(low, high, skip, from_top=not from_top)
+        if address is not None:
+            return address
+        held = [(until, address) for address, until in self._blocked_until.items() if low <= address < high]
         left = [(inf, address) for address in self.reserved if low <= address < high]
         return next(
             (
@@ -154,16 +158,20 @@ class Space:
 
     def _choose(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
         """Return the lowest or the highest free address of an interval."""
-        found = self._first(low, high, lambda each: skip(each) or self._reversed.around(each), from_top=from_top)
-        if found is not None:
-            return found
-        return self._first(low, high, lambda each: skip(each) or self._forward.around(each), from_top=not from_top)
+        address = self._first(
+            low, high, lambda candidate: skip(candidate) or self._reversed.containing(candidate), from_top=from_top
+        )
+        if address is not None:
+            return address
+        return self._first(
+            low, high, lambda candidate: skip(candidate) or self._forward.containing(candidate), from_top=not from_top
+        )
 
     def _first(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
-        while (found := self.free.last(low, high) if from_top else self.free.first(low, high)) is not None:
-            skipped = skip(found)
+        while (address := self.free.last(low, high) if from_top else self.free.first(low, high)) is not None:
+            skipped = skip(address)
             if skipped is None:
-                return found
+                return address
             low, high = (low, skipped[0]) if from_top else (skipped[1], high)
         return None
 
@@ -189,21 +197,21 @@ class Space:
 
         Such an interval was taken over from a dead peer, or comes from a copied state file.
         """
-        return self._taken_over.around(address) or self._copied.around(address)
+        return self._taken_over.containing(address) or self._copied.containing(address)
 
     def _unshared(self, start: int, end: int) -> Intervals:
-        found = Intervals([(start, end)])
+        unshared = Intervals([(start, end)])
         for part in (*self._taken_over.between(start, end), *self._copied.between(start, end)):
-            found.remove(*part)
-        return found
+            unshared.remove(*part)
+        return unshared
 
     # --- changing ------------------------------------------------------------------------------------------------
 
     def take(self, address: int, allocation: Allocation) -> None:
         """Mark an address as allocated, even if it is outside this peer's IP ranges."""
         self._used[address] = allocation
-        self._by_ident.setdefault(allocation.ident, {})[address] = allocation.prefix
-        self._held_until.pop(address, None)
+        self._by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix
+        self._blocked_until.pop(address, None)
         self.reserved.pop(address, None)
         self.free.remove(address, address + 1)
         if address not in self.owned:
@@ -211,13 +219,13 @@ class Space:
 
     def drop(self, address: int, until: float) -> None:
         """Release an IP, and block its reuse until the time `until`."""
-        ident = self._used.pop(address).ident
+        owner_id = self._used.pop(address).owner_id
         self.unowned.discard(address)
-        local = self._by_ident[ident]
+        local = self._by_owner[owner_id]
         del local[address]
         if not local:
-            del self._by_ident[ident]
-        self._hold(address, until)
+            del self._by_owner[owner_id]
+        self._delay_reuse(address, until)
 
     def reserve(self, address: int, peer: PeerName) -> None:
         """Reserve an IP that is still in use on a peer whose ranges were taken over."""
@@ -230,7 +238,7 @@ class Space:
         This host does not allocate the IP before the time `until`, so that the rejoined peer can request it.
         """
         del self.reserved[address]
-        self._hold(address, until)
+        self._delay_reuse(address, until)
 
     def announce(self, address: int, peers: frozenset[PeerName]) -> None:
         """Set the remote peers that announce an address as in use; with no peers, the address is free again."""
@@ -253,9 +261,11 @@ class Space:
     def own(self, segments: Sequence[Segment]) -> None:
         """Set the segments of the IPAM ring that this peer owns."""
         owned = Intervals((segment.start, segment.end) for segment in segments)
-        self._taken_over = Intervals((each.start, each.end) for each in segments if each.range.is_taken_over)
-        self._reversed = Intervals((each.start, each.end) for each in segments if each.takeovers % 2)
-        self._forward = Intervals((each.start, each.end) for each in segments if not each.takeovers % 2)
+        self._taken_over = Intervals(
+            (segment.start, segment.end) for segment in segments if segment.range.is_taken_over
+        )
+        self._reversed = Intervals((segment.start, segment.end) for segment in segments if segment.takeovers % 2)
+        self._forward = Intervals((segment.start, segment.end) for segment in segments if not segment.takeovers % 2)
         if owned == self.owned:
             return
         self.owned = owned
@@ -270,41 +280,47 @@ class Space:
     def expire(self, now: float) -> bool:
         """Free the addresses whose temporary exclusion has expired; return whether any address was freed."""
         has_freed = False
-        while self._holds and self._holds[0][0] <= now:
-            until, address = heappop(self._holds)
-            if self._held_until.get(address) == until:
-                del self._held_until[address]
+        while self._reuse_delays and self._reuse_delays[0][0] <= now:
+            until, address = heappop(self._reuse_delays)
+            if self._blocked_until.get(address) == until:
+                del self._blocked_until[address]
                 self._refill_one(address)
                 has_freed = True
-        quarantined, suspect = _after(self._quarantined, now), _after(self._suspect, now)
+        quarantined = _after(self._quarantined, now)
+        suspect = _after(self._suspect, now)
         if len(quarantined) + len(suspect) != len(self._quarantined) + len(self._suspect):
-            self._quarantined, self._suspect = quarantined, suspect
+            self._quarantined = quarantined
+            self._suspect = suspect
             self._refill()
             has_freed = True
         return has_freed
 
     def deadline(self) -> float:
         """Return the time at which the next temporary exclusion of an address expires."""
-        first = self._holds[0][0] if self._holds else inf
+        first = self._reuse_delays[0][0] if self._reuse_delays else inf
         return min([first, *(until for until, _, _ in (*self._quarantined, *self._suspect))])
 
-    def _hold(self, address: int, until: float) -> None:
+    def _delay_reuse(self, address: int, until: float) -> None:
         if address in self.owned:
-            self._held_until[address] = until
-            heappush(self._holds, (until, address))
+            self._blocked_until[address] = until
+            heappush(self._reuse_delays, (until, address))
 
     def _is_claimed(self, address: int) -> bool:
         """Return whether another host uses, or may use, an address."""
         return address in self._announced or _covers(self._quarantined, address) or _covers(self._suspect, address)
 
     def _refill_one(self, address: int) -> None:
-        known: Iterable[Collection[int]] = (self._used, self._held_until, self.reserved)
-        if address in self.owned and not self._is_claimed(address) and not any(address in each for each in known):
+        known: Iterable[Collection[int]] = (self._used, self._blocked_until, self.reserved)
+        if (
+            address in self.owned
+            and not self._is_claimed(address)
+            and not any(address in addresses for addresses in known)
+        ):
             self.free.add(address, address + 1)
 
     def _refill(self) -> None:
         self.free = Intervals(self.owned)
-        for address in (*self._used, *self._held_until, *self.reserved, *self._announced):
+        for address in (*self._used, *self._blocked_until, *self.reserved, *self._announced):
             self.free.remove(address, address + 1)
         for _, start, end in (*self._quarantined, *self._suspect):
             self.free.remove(start, end)
@@ -315,14 +331,14 @@ def _covers(periods: Iterable[tuple[float, int, int]], address: int) -> bool:
 
 
 def _after(periods: Iterable[tuple[float, int, int]], now: float) -> list[tuple[float, int, int]]:
-    return [each for each in periods if each[0] > now]
+    return [period for period in periods if period[0] > now]
 
 
-def _largest_block(parts: Iterable[tuple[Segment, int, int]], most: int) -> tuple[Segment, Block] | None:
-    """Return the largest CIDR block of at most `most` addresses in the intervals, preferring higher addresses."""
+def _largest_block(parts: Iterable[tuple[Segment, int, int]], max_count: int) -> tuple[Segment, Block] | None:
+    """Return the largest CIDR block of at most `max_count` addresses in the intervals, preferring higher addresses."""
     best: tuple[Segment, Block] | None = None
     for segment, start, end in parts:
-        block = largest_block(start, end, most)
+        block = largest_block(start, end, max_count)
         if block is not None and (best is None or block.size >= best[1].size):
             best = segment, block
     return best

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 
 from weave.addresses import IPInterface, IPNetwork, ip_network
-from weave.ipam.blocks import AddressRange, blocks_between
+from weave.ipam.blocks import AllocationRange, blocks_between
 from weave.ipam.bootstrap.bootstrap import Bootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.modes import Rejoin
@@ -16,7 +16,7 @@ from weave.ipam.bootstrap.startup_sync import StartupSync
 from weave.ipam.limits import MAX_CONFLICTS_SHOWN
 from weave.ipam.ownership import Ownership
 from weave.ipam.requests.address_requests import AddressRequests
-from weave.ipam.space import Space
+from weave.ipam.space import AddressPool
 from weave.ipam.views import IpamView, OwnerView, PaxosView, RangeView
 from weave.names import PeerName
 
@@ -40,8 +40,8 @@ class IpamStatus:
     def __init__(
         self,
         me: PeerName,
-        address_range: AddressRange,
-        space: Space,
+        address_range: AllocationRange,
+        space: AddressPool,
         address_requests: AddressRequests,
         bootstrap: Bootstrap,
         startup_sync: StartupSync,
@@ -72,7 +72,7 @@ class IpamStatus:
 
     def owned(self) -> dict[str, list[IPInterface]]:
         """Return all addresses allocated on this host, keyed by ident (usually a container id)."""
-        return {ident: self.address_requests.lookup(ident, None) for ident in self.space.idents()}
+        return {owner_id: self.address_requests.lookup(owner_id, None) for owner_id in self.space.owner_ids()}
 
     def own_blocks(self) -> list[IPNetwork]:
         """Return the address space that this peer owns, as CIDR blocks."""
@@ -120,7 +120,7 @@ class IpamStatus:
             owners=() if self.ownership is None else tuple(self._owners(self.ownership)),
             pending_allocates=tuple(sorted(str(spec) for spec in pending if spec.claimed is None)),
             pending_claims=tuple(
-                sorted((spec.ident, str(spec.claimed)) for spec in pending if spec.claimed is not None)
+                sorted((spec.owner_id, str(spec.claimed)) for spec in pending if spec.claimed is not None)
             ),
             conflicts=tuple(islice(self._conflicts(), MAX_CONFLICTS_SHOWN)),
             awaited=tuple(sorted(self.nicknames.get(peer) or peer for peer in self._awaited() & self.reachable)),
@@ -183,19 +183,19 @@ class IpamStatus:
             return CLONED
         if self.ownership is not None:
             return self._superseded(self.ownership) if self.is_superseded else ""
-        found = self.bootstrap.other_range()
-        if found is None:
+        mismatch = self.bootstrap.other_range()
+        if mismatch is None:
             return ""
-        peer, network = found
+        peer, network = mismatch
         return (
             f"{self.name(peer)} uses the IP range {network}, but this peer is configured for "
             f"{self.address_range.network}; start all peers with the same --ipalloc-range"
         )
 
     def _superseded(self, ownership: Ownership) -> str:
-        found = self.bootstrap.competing_ring(ownership.initial)
-        assert found is not None, "another ring supersedes the local ring"
-        peer, other = found
+        competitor = self.bootstrap.competing_ring(ownership.initial)
+        assert competitor is not None, "another ring supersedes the local ring"
+        peer, other = competitor
         if other.network != ownership.initial.network and not self._predates(ownership.initial, other):
             return (
                 f"{self.name(peer)} runs a ring of the range {other.network}, but this peer uses "
@@ -222,9 +222,9 @@ class IpamStatus:
             yield conflict
         if ownership is None:
             return
-        found = self.bootstrap.competing_ring(ownership.initial)
-        if found is not None and not conflict:
-            peer, other = found
+        competitor = self.bootstrap.competing_ring(ownership.initial)
+        if competitor is not None and not conflict:
+            peer, other = competitor
             is_older = self._predates(other, ownership.initial)
             advice = RESET_NEWER if is_older else "run `weave reset` on that host and launch it again"
             yield f"{self.name(peer)} runs another ring; {advice}"
@@ -235,14 +235,14 @@ class IpamStatus:
                     f"{self.address_range.text(block)} was given to {self.name(held.owner)} and to "
                     f"{self.name(loser.owner)} concurrently; {self.name(held.owner)} owns it now"
                 )
-        for address in self.address_range.only(self.space.unowned):
+        for address in self.address_range.within_range(self.space.unowned):
             yield self._unowned(address, ownership.ring.at(address).owner)
 
     def _unowned(self, address: int, owner: PeerName) -> str:
         """Describe an address that is allocated here but owned by another peer, and how the conflict is resolved."""
         allocation = self.space.allocation(address)
         assert allocation is not None, "only allocated addresses are listed as unowned"
-        what = f"{self.address_range.address(address)} of {allocation.ident}"
+        what = f"{self.address_range.address(address)} of {allocation.owner_id}"
         if address in self.contested:
             return (
                 f"{what} is also in use by {self.contested[address]}; detach one of the two and attach it again to "

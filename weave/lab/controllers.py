@@ -52,8 +52,8 @@ def log_file(lab: Lab, host: str) -> Path:
 
 
 def _status(lab: Lab, host: str) -> dict[str, object]:
-    found = Client(str(lab.npc_socket(host))).value("GET", "policy", "status")
-    return found if isinstance(found, dict) else {}
+    response = Client(str(lab.npc_socket(host))).value("GET", "policy", "status")
+    return response if isinstance(response, dict) else {}
 
 
 def _is_running(lab: Lab, host: str) -> bool:
@@ -65,7 +65,8 @@ def _is_running(lab: Lab, host: str) -> bool:
 
 
 def _wait_ready(lab: Lab, host: str) -> None:
-    deadline, reason = time.monotonic() + READY_DEADLINE_S, "the controller does not respond"
+    deadline = time.monotonic() + READY_DEADLINE_S
+    reason = "the controller does not respond"
     while time.monotonic() < deadline:
         try:
             status = _status(lab, host)

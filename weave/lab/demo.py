@@ -100,10 +100,10 @@ def _run_step(step: Step, function: StepFunction, scenario: Scenario) -> None:
     step.seconds = round(time.monotonic() - started, 2)
 
 
-def expect(condition: bool, otherwise: str) -> None:
-    """Raise `StepFailed` with the message `otherwise` if `condition` is false."""
+def expect(condition: bool, failure_message: str) -> None:
+    """Raise `StepFailed` with the message `failure_message` if `condition` is false."""
     if not condition:
-        raise StepFailed(otherwise)
+        raise StepFailed(failure_message)
 
 
 def _join(scenario: Scenario) -> Iterator[str]:
@@ -154,7 +154,7 @@ def _by_name(scenario: Scenario) -> Iterator[str]:
             expect(answer == [address], f"dig {fqdn} in {client} gave {answer}, not {address}")
             reverse = probes.run(scenario.lab, client, "dig", "+short", "-x", address).split()
             expect(reverse == [fqdn], f"dig -x {address} in {client} gave {reverse}, not {fqdn}")
-            resolved = probes.words_of(
+            resolved = probes.by_first_word(
                 probes.run(scenario.lab, client, sys.executable, "-ISc", probes.RESOLVE, name).splitlines()
             )
             expect(resolved == {name: address}, f"getaddrinfo({name}) in {client} gave {resolved}")
@@ -168,7 +168,7 @@ def _connect_all(scenario: Scenario, clients: Iterable[str], place: Callable[[st
     for client in sorted(clients):
         places = [place(name) for name in names if name != client]
         lines = probes.run(scenario.lab, client, sys.executable, "-ISc", probes.CLIENT, str(WEB_PORT), *places)
-        answers = probes.words_of(lines.splitlines())
+        answers = probes.by_first_word(lines.splitlines())
         for name in names:
             if name != client:
                 expect(answers.get(place(name)) == name, f"{client} to {name} by {by}: {answers.get(place(name))}")
@@ -177,10 +177,12 @@ def _connect_all(scenario: Scenario, clients: Iterable[str], place: Callable[[st
 
 def _on_the_wire(scenario: Scenario) -> Iterator[str]:
     """Count VXLAN packets on the underlay with nftables, because tcpdump does not run in a user namespace."""
-    source, target = CONTAINERS["h1"][0], CONTAINERS["h2"][0]
+    source = CONTAINERS["h1"][0]
+    target = CONTAINERS["h2"][0]
     pair = "{ " + ", ".join(str(int(ip_address(scenario.addresses[name]))) for name in (source, target)) + " }"
     # bit offsets from the UDP header: the inner EtherType, IPv4 source and destination, ARP sender and target
-    ipv4, arp = "udp dport 6784 @th,224,16 0x0800", "udp dport 6784 @th,224,16 0x0806"
+    ipv4 = "udp dport 6784 @th,224,16 0x0800"
+    arp = "udp dport 6784 @th,224,16 0x0806"
     matches = {
         "carried": [f'iifname {{ "h1", "h2" }} oifname {{ "h1", "h2" }} {ipv4} @th,336,32 {pair} @th,368,32 {pair}'],
         "flooded": [f'oifname "h3" {ipv4} @th,{offset},32 {pair}' for offset in (336, 368)],
@@ -200,7 +202,9 @@ def _on_the_wire(scenario: Scenario) -> Iterator[str]:
 
 
 def _check(scenario: Scenario) -> Iterator[str]:
-    source, target, client = CONTAINERS["h1"][0], CONTAINERS["h2"][0], CONTAINERS["h3"][0]
+    source = CONTAINERS["h1"][0]
+    target = CONTAINERS["h2"][0]
+    client = CONTAINERS["h3"][0]
     for command in (("weave", "check"), ("weave", "check", source, target)):
         done = scenario.lab.execute("h3", *command)
         verdict = (done.stdout or done.stderr).partition("\n")[0]
@@ -209,13 +213,17 @@ def _check(scenario: Scenario) -> Iterator[str]:
         yield output
     unused = str(max(map(ip_address, scenario.addresses.values()), key=int) + 1000)
     done = scenario.lab.execute("h3", "weave", "check", client, unused)
-    found = next((line for line in done.stdout.splitlines() if "BROKEN" in line), "?")
-    expect(done.returncode == 1 and unused in found, f"the check of {unused}, an unallocated address, reports {found}")
-    yield f"weave check {client} {unused}: {found}"
+    broken_line = next((line for line in done.stdout.splitlines() if "BROKEN" in line), "?")
+    expect(
+        done.returncode == 1 and unused in broken_line,
+        f"the check of {unused}, an unallocated address, reports {broken_line}",
+    )
+    yield f"weave check {client} {unused}: {broken_line}"
 
 
 def _restart(scenario: Scenario) -> Iterator[str]:
-    source, target = CONTAINERS["h1"][0], CONTAINERS["h2"][0]
+    source = CONTAINERS["h1"][0]
+    target = CONTAINERS["h2"][0]
     before = _durable_state(scenario, "h2")
     with probes.background(
         scenario.lab, source, sys.executable, "-ISc", probes.STREAM, scenario.addresses[target], str(ECHO_PORT), "3"
@@ -282,7 +290,8 @@ def _late_join(scenario: Scenario) -> Iterator[str]:
 
 
 def _wrong_password(scenario: Scenario) -> Iterator[str]:
-    host, number = host_name(len(HOSTS) + 2), len(HOSTS) + 2
+    host = host_name(len(HOSTS) + 2)
+    number = len(HOSTS) + 2
     scenario.lab.up(number, options=("--password", WRONG_PASSWORD, "--no-dns"))
     joining = probes.wait_for(
         lambda: _failure_reasons(scenario, host, str(underlay_address(1))),
@@ -296,7 +305,7 @@ def _wrong_password(scenario: Scenario) -> Iterator[str]:
         f"h1 shows no reason for refusing {host}",
         SETTLE_DEADLINE_S,
     )
-    reason = Reason.WRONG_PASSWORD.sentence
+    reason = Reason.WRONG_PASSWORD.message
     expect(all(reason in info for info in (*accepting, *joining)), f"the reasons differ: {accepting} and {joining}")
     expect(host not in probes.established(scenario.report("h1")), f"{host} joined with a wrong password")
     scenario.lab.kill(host)

@@ -17,11 +17,12 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 from weave.lab.progress import progress
 from weave.lab.state import directory
 
-EXTERNAL_IP, CLIENT_IP = UNDERLAY[250], UNDERLAY[251]
+EXTERNAL_IP = UNDERLAY[250]
+CLIENT_IP = UNDERLAY[251]
 """Underlay addresses above those of the hosts."""
 
 
-class Workload(NamedTuple):
+class ExampleWorkload(NamedTuple):
     """One component of the example application, such as `web` or `db`, and its number of replicas."""
 
     name: str
@@ -33,12 +34,12 @@ class Workload(NamedTuple):
 
 
 WORKLOADS = (
-    Workload("db", 1, 5432, 40_000),
-    Workload("cache", 1, 6379, 300),
-    Workload("api", 2, 8080, 4_000, ("db-1:5432", "cache-1:6379")),
-    Workload("web", 2, 80, 20_000, ("api:8080",)),
-    Workload("worker", 1, servers=("db-1:5432", "cache-1:6379")),
-    Workload("report", 1, servers=("db-1:5432",)),
+    ExampleWorkload("db", 1, 5432, 40_000),
+    ExampleWorkload("cache", 1, 6379, 300),
+    ExampleWorkload("api", 2, 8080, 4_000, ("db-1:5432", "cache-1:6379")),
+    ExampleWorkload("web", 2, 80, 20_000, ("api:8080",)),
+    ExampleWorkload("worker", 1, servers=("db-1:5432", "cache-1:6379")),
+    ExampleWorkload("report", 1, servers=("db-1:5432",)),
 )
 SERVICES = (
     ("api", "8080", "--of", "label:app=api"),
@@ -112,14 +113,14 @@ def start_example(lab: Lab) -> list[str]:
     switch = namespace(lab.name, SWITCH)
     if not kernel.pids_in(switch):
         kernel.add_address(switch, kernel.BRIDGE, f"{CLIENT_IP}/{UNDERLAY.prefixlen}")
-        _start_program(lab, SWITCH, Workload("client", 1, servers=(f"{EXTERNAL_IP}:80",)))
+        _start_program(lab, SWITCH, ExampleWorkload("client", 1, servers=(f"{EXTERNAL_IP}:80",)))
     return [name for name, _ in missing]
 
 
-def _start_program(lab: Lab, place: str, workload: Workload) -> None:
+def _start_program(lab: Lab, location: str, workload: ExampleWorkload) -> None:
     """Start the example's program in the background. `weave lab down` kills the program with its namespace."""
     command, environment = lab.command(
-        place, [sys.executable, "-ISc", PROGRAM, str(workload.port), str(workload.reply_bytes), *workload.servers]
+        location, [sys.executable, "-ISc", PROGRAM, str(workload.port), str(workload.reply_bytes), *workload.servers]
     )
     with (directory(lab.name) / "example.log").open("ab") as output:
         subprocess.Popen(

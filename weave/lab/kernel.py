@@ -178,7 +178,8 @@ def _cut_rules(pairs: Sequence[tuple[str, str]]) -> str:
 @contextmanager
 def counting(switch: str, matches: Mapping[str, Sequence[str]]) -> Iterator[dict[str, int]]:
     """Count the underlay packets that match each nft expression; the counts are set when the `with` block ends."""
-    table, packets = f"bridge {CUT_TABLE}_counters", dict[str, int]()
+    table = f"bridge {CUT_TABLE}_counters"
+    packets = dict[str, int]()
     lines = [f"add table {table}", f"add chain {table} count {{ type filter hook forward priority 0; }}"]
     for name, expressions in matches.items():
         lines += [
@@ -189,6 +190,8 @@ def counting(switch: str, matches: Mapping[str, Sequence[str]]) -> Iterator[dict
     try:
         yield packets
         listing = json.loads(run(*inside(switch, "nft", "-j", f"list counters table {table}")))["nftables"]
-        packets |= {item["counter"]["name"][2:]: item["counter"]["packets"] for item in listing if "counter" in item}
+        packets |= {
+            entry["counter"]["name"][2:]: entry["counter"]["packets"] for entry in listing if "counter" in entry
+        }
     finally:
         run(*inside(switch, "nft", f"delete table {table}"))

@@ -41,7 +41,7 @@ from weave.lab.names import (
 from weave.lab.programs import require_programs
 from weave.lab.progress import progress
 from weave.lab.state import (
-    HostState,
+    LabHost,
     LabProcess,
     LabState,
     directory,
@@ -150,7 +150,8 @@ class Lab:
         The state directory and the logs are kept. The router starts again, unless `start` is false.
         """
         with locked(self.name) as state:
-            entry, netns = self._host(state, host), namespace(self.name, host)
+            entry = self._host(state, host)
+            netns = namespace(self.name, host)
             owned = [name for name in kernel.namespaces(netns) if name.partition(".")[0] == netns]
             _kill_all(owned)
             kernel.unplug(namespace(self.name, SWITCH), host)
@@ -173,7 +174,7 @@ class Lab:
                 f"running (pid {host.router.pid})" if host.router and host.router.alive else "stopped",
                 tuple(host.containers),
             )
-            for name, host in sorted(state.hosts.items(), key=lambda item: item[1].number)
+            for name, host in sorted(state.hosts.items(), key=lambda entry: entry[1].number)
         ]
 
     # -- containers and commands --------------------------------------------------------------------------------
@@ -216,9 +217,11 @@ class Lab:
         """Return the argv and environment that run the command `words` on the lab host or container `place`."""
         state = load(self.name)
         if place in state.hosts:
-            host, netns = place, namespace(self.name, place)
+            host = place
+            netns = namespace(self.name, place)
         elif place == SWITCH:
-            host, netns = SWITCH, namespace(self.name, SWITCH)
+            host = SWITCH
+            netns = namespace(self.name, SWITCH)
         else:
             host, netns = self._find_container(state, place)
         return kernel.inside(netns, *words), {
@@ -295,8 +298,8 @@ class Lab:
     def down(self) -> int:
         """Remove the lab, even if it is incomplete; return the number of removed namespaces."""
         prefix = f"{PREFIX}{self.name}-"
-        found = [netns for netns in kernel.namespaces(prefix) if lab_of(netns) == self.name]
-        _destroy(found)
+        namespaces = [netns for netns in kernel.namespaces(prefix) if lab_of(netns) == self.name]
+        _destroy(namespaces)
         for leftover in ETC_NETNS.glob(f"{prefix}*"):
             if lab_of(leftover.name) == self.name:
                 shutil.rmtree(leftover, ignore_errors=True)
@@ -304,7 +307,7 @@ class Lab:
         for parent in (ETC_NETNS, directory(self.name).parent):
             with suppress(OSError):  # another lab may use the directory, or remove it at this moment
                 parent.rmdir()
-        return len(found)
+        return len(namespaces)
 
     def _roll_back(self, kept: set[str]) -> None:
         """Roll back a failed `up`: remove the new hosts, or the whole lab if all hosts are new."""
@@ -332,7 +335,7 @@ class Lab:
             address=f"{underlay_address(number)}/{UNDERLAY.prefixlen}",
         )
         (directory(self.name) / name).mkdir(mode=0o700, exist_ok=True)
-        state.hosts[name] = HostState(number, options)
+        state.hosts[name] = LabHost(number, options)
 
     def _start(self, state: LabState, name: str, *, initial_peers: int) -> None:
         """Start a host's router. `initial_peers` is the peer count for the first IPAM consensus; 0 for the default."""
@@ -414,7 +417,7 @@ class Lab:
         macs = [(underlay_mac(state.hosts[a].number), underlay_mac(state.hosts[b].number)) for a, b in state.cuts]
         kernel.set_cuts(namespace(self.name, SWITCH), macs)
 
-    def _host(self, state: LabState, name: str) -> HostState:
+    def _host(self, state: LabState, name: str) -> LabHost:
         if name not in state.hosts:
             known = ", ".join(sorted(state.hosts)) or f"none; `{self.cli_prefix} up 3` creates three"
             raise LocalError(f"there is no host {name} in lab {self.name} (hosts: {known})")
@@ -445,8 +448,8 @@ def temporary(name: str) -> Iterator[Lab]:
 
 def all_labs() -> list[str]:
     """Return the names of all labs, including crashed labs that have left only namespaces."""
-    found = map(lab_of, kernel.namespaces(PREFIX))
-    return sorted({lab for lab in found if lab is not None} | set(labs()))
+    names = map(lab_of, kernel.namespaces(PREFIX))
+    return sorted({lab for lab in names if lab is not None} | set(labs()))
 
 
 def encryption_warning(options: Sequence[str]) -> str:

@@ -36,8 +36,8 @@ def namespace(lab: str, *parts: str) -> str:
 
 def lab_of(netns: str) -> str | None:
     """Return the lab that a namespace belongs to; None for other namespaces."""
-    found = _NAMESPACE.fullmatch(netns)
-    return found[1] if found else None
+    match = _NAMESPACE.fullmatch(netns)
+    return match[1] if match else None
 
 
 def host_name(number: int) -> str:

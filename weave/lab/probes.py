@@ -12,7 +12,8 @@ from weave.lab.lab import Lab
 
 Result = TypeVar("Result")
 
-MIN_POLL_INTERVAL_S, MAX_POLL_INTERVAL_S = 0.05, 0.4
+MIN_POLL_INTERVAL_S = 0.05
+MAX_POLL_INTERVAL_S = 0.4
 POLL_BACKOFF = 0.2
 """The interval is this share of the time waited so far. A poll costs from 5 ms (a report) to 250 ms (a command)."""
 CAPTURE_READY_DEADLINE_S = 10.0
@@ -83,10 +84,12 @@ while True:
 """
 
 
-def wait_for(poll: Callable[[], Result], accept: Callable[[Result], bool], otherwise: str, deadline_s: float) -> Result:
+def wait_for(
+    poll: Callable[[], Result], accept: Callable[[Result], bool], failure_message: str, deadline_s: float
+) -> Result:
     """Call `poll` until `accept` approves a result, and return that result.
 
-    After `deadline_s`, raise `EnvironmentFailure` with a message that starts with `otherwise`.
+    After `deadline_s`, raise `EnvironmentFailure` with a message that starts with `failure_message`.
     """
     started = time.monotonic()
     while True:
@@ -99,43 +102,43 @@ def wait_for(poll: Callable[[], Result], accept: Callable[[Result], bool], other
             failure = f" ({exc})"
         waited_s = time.monotonic() - started
         if waited_s > deadline_s:
-            raise EnvironmentFailure(f"{otherwise} within {deadline_s:g} s{failure}")
+            raise EnvironmentFailure(f"{failure_message} within {deadline_s:g} s{failure}")
         time.sleep(min(max(MIN_POLL_INTERVAL_S, POLL_BACKOFF * waited_s), MAX_POLL_INTERVAL_S))
 
 
-def section(seen: Mapping[str, object], name: str) -> Mapping[str, object]:
+def section(report: Mapping[str, object], name: str) -> Mapping[str, object]:
     """Return the section `name` of a router's status report."""
-    part = seen.get(name)
+    part = report.get(name)
     if not isinstance(part, dict):
         raise EnvironmentFailure(f"the router's status report has no section {name}")
     return part
 
 
-def rows(part: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
+def rows(section_data: Mapping[str, object], name: str) -> list[Mapping[str, object]]:
     """Return the JSON objects listed under the key `name` in a section of a router's status report."""
-    found = part.get(name)
-    return [row for row in found if isinstance(row, dict)] if isinstance(found, list) else []
+    listed = section_data.get(name)
+    return [row for row in listed if isinstance(row, dict)] if isinstance(listed, list) else []
 
 
-def established(seen: Mapping[str, object]) -> set[str]:
+def established(report: Mapping[str, object]) -> set[str]:
     """Return the nicknames of a router's connected peers."""
-    connections = rows(section(seen, "Router"), "Connections")
+    connections = rows(section(report, "Router"), "Connections")
     return {str(row["NickName"]) for row in connections if row.get("State") == "established"}
 
 
-def run(lab: Lab, place: str, *words: str, timeout: float = 30.0) -> str:
+def run(lab: Lab, location: str, *words: str, timeout: float = 30.0) -> str:
     """Run a command on a host or in a container; if it fails, raise `EnvironmentFailure` with its last output line."""
-    done = lab.execute(place, *words, timeout=timeout)
+    done = lab.execute(location, *words, timeout=timeout)
     if done.returncode:
         lines = (done.stderr or done.stdout).strip().splitlines() or [f"exit status {done.returncode}"]
-        raise EnvironmentFailure(f"`{' '.join(words)[:120]}` in {place}: {lines[-1]}")
+        raise EnvironmentFailure(f"`{' '.join(words)[:120]}` in {location}: {lines[-1]}")
     return done.stdout
 
 
 @contextmanager
-def background(lab: Lab, place: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
+def background(lab: Lab, location: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
     """Run a command in a container for the duration of the `with` block."""
-    command, environment = lab.command(place, words)
+    command, environment = lab.command(location, words)
     process = subprocess.Popen(
         command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
@@ -154,12 +157,12 @@ class Capture:
 
 
 @contextmanager
-def capture(lab: Lab, place: str, device: str, expression: str) -> Iterator[Capture]:
+def capture(lab: Lab, location: str, device: str, expression: str) -> Iterator[Capture]:
     """Run tcpdump on a device during the `with` block, with the filter `expression`. VXLAN payloads are decoded."""
     seen = Capture()
-    path = Path(f"/run/weave-lab/{lab.name}/capture-{place}-{device}")
+    path = Path(f"/run/weave-lab/{lab.name}/capture-{location}-{device}")
     words = ["tcpdump", "-n", "-l", "--immediate-mode", "-T", "vxlan", "-i", device, expression]
-    command, environment = lab.command(place, words)
+    command, environment = lab.command(location, words)
     with path.open("w+") as output:
         process = subprocess.Popen(
             command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.PIPE, text=True
@@ -169,7 +172,7 @@ def capture(lab: Lab, place: str, device: str, expression: str) -> Iterator[Capt
             until = time.monotonic() + CAPTURE_READY_DEADLINE_S
             while "listening on" not in process.stderr.readline():
                 if process.poll() is not None or time.monotonic() > until:
-                    raise EnvironmentFailure(f"tcpdump did not start on {device} of {place}")
+                    raise EnvironmentFailure(f"tcpdump did not start on {device} of {location}")
             yield seen
             time.sleep(CAPTURE_READS_S)
         finally:
@@ -180,6 +183,6 @@ def capture(lab: Lab, place: str, device: str, expression: str) -> Iterator[Capt
     path.unlink(missing_ok=True)
 
 
-def words_of(lines: Sequence[str]) -> dict[str, str]:
+def by_first_word(lines: Sequence[str]) -> dict[str, str]:
     """Map the first word of each line to the rest of the line."""
     return {line.partition(" ")[0]: line.partition(" ")[2].strip() for line in lines if line.strip()}

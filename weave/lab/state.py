@@ -42,7 +42,7 @@ class LabProcess:
 
 
 @dataclass(slots=True)
-class HostState:
+class LabHost:
     """One lab host: its index (which determines its underlay IP and MAC), its router and its containers."""
 
     number: int
@@ -64,10 +64,10 @@ class LabState:
     """The state of a lab."""
 
     name: str
-    hosts: dict[str, HostState] = field(default_factory=dict)
+    hosts: dict[str, LabHost] = field(default_factory=dict)
     cuts: list[tuple[str, str]] = field(default_factory=list)
 
-    def peers_of(self, name: str) -> list[HostState]:
+    def peers_of(self, name: str) -> list[LabHost]:
         """Return the hosts in a router's peer list: all other hosts, except those with another `--cluster-name`."""
         own = self.hosts[name].cluster
         return [
@@ -167,7 +167,7 @@ def load(lab: str) -> LabState:
     try:
         body = json.loads(path.read_text(encoding="utf-8"))
         hosts = {
-            name: HostState(
+            name: LabHost(
                 host["number"],
                 host["options"],
                 LabProcess(**host["router"]) if host["router"] else None,

@@ -75,10 +75,10 @@ def share_files(lab: str) -> None:
 
 def remove(lab: str | None) -> bool:
     """Remove one rootless lab of this user, or all such labs if the name is None; return whether any existed."""
-    found = [pid for name, pid in _running() if lab in (name, None)]
-    for pid in found:
+    pids = [pid for name, pid in _running() if lab in (name, None)]
+    for pid in pids:
         _stop(pid)
-    return bool(found)
+    return bool(pids)
 
 
 def _running() -> Iterator[tuple[str, int]]:

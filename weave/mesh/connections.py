@@ -23,10 +23,10 @@ MAX_PREVIOUS_PROCESSES = 8
 
 
 @dataclass(slots=True, eq=False)
-class Connection:
+class MeshConnection:
     """A control connection; it is established once the remote peer's first message has been received."""
 
-    conn: int
+    connection_id: int
     remote: RemotePeer
     address: str
     outbound: bool
@@ -35,16 +35,16 @@ class Connection:
     is_established: bool = False
     is_congested: bool = False
     rtt_s: float | None = None
-    stamp: int = 0
+    timestamp: int = 0
     """The time stamp in the last heartbeat received."""
-    stamp_at: float = 0.0
+    timestamp_received_at: float = 0.0
     """When the last heartbeat was received."""
-    beat_at: float = 0.0
+    heartbeat_at: float = 0.0
     """When the last heartbeat was sent."""
     roots: dict[str, int] = field(default_factory=dict)
     """The root hashes of the gossip channels in the last heartbeat received."""
     outbox: Outbox = field(default_factory=Outbox)
-    held: deque[Unicast] = field(default_factory=deque)
+    queued_unicasts: deque[Unicast] = field(default_factory=deque)
     """Unicast messages that are queued while the connection is congested."""
 
     @property
@@ -56,102 +56,102 @@ class Connection:
 class Connections:
     """The control connections of this peer, indexed by connection ID."""
 
-    def __init__(self, me: PeerName) -> None:
-        self._me = me
-        self._all: dict[int, Connection] = {}
-        self.chosen: dict[PeerName, Connection] = {}
+    def __init__(self, local_peer: PeerName) -> None:
+        self._local_peer = local_peer
+        self._all: dict[int, MeshConnection] = {}
+        self.chosen: dict[PeerName, MeshConnection] = {}
         """The active connection to each peer: the oldest established connection."""
         self._duplicated_at: dict[PeerName, float] = {}
         """Peers with several connections, and when the newest of these connections was opened."""
         self._previous_uids: dict[PeerName, tuple[int, ...]] = {}
         """The uids of each peer's previous router processes, the latest last."""
 
-    def __iter__(self) -> Iterator[Connection]:
+    def __iter__(self) -> Iterator[MeshConnection]:
         return iter(self._all.values())
 
     def __len__(self) -> int:
         return len(self._all)
 
-    def get(self, conn: int) -> Connection | None:
+    def get(self, connection_id: int) -> MeshConnection | None:
         """Return the connection with this ID."""
-        return self._all.get(conn)
+        return self._all.get(connection_id)
 
-    def add(self, connection: Connection) -> None:
+    def add(self, connection: MeshConnection) -> None:
         """Add a new connection."""
-        self._all[connection.conn] = connection
+        self._all[connection.connection_id] = connection
 
-    def remove(self, connection: Connection) -> None:
+    def remove(self, connection: MeshConnection) -> None:
         """Remove a connection."""
-        del self._all[connection.conn]
+        del self._all[connection.connection_id]
         if len(self.of(connection.peer)) < 2:
             self._duplicated_at.pop(connection.peer, None)
         self._choose(connection.peer)
 
-    def establish(self, connection: Connection) -> None:
+    def establish(self, connection: MeshConnection) -> None:
         """Mark a connection as established."""
         connection.is_established = True
         self._choose(connection.peer)
 
-    def of(self, peer: PeerName) -> list[Connection]:
+    def of(self, peer: PeerName) -> list[MeshConnection]:
         """Return the connections to a peer, the oldest first."""
-        found = [each for each in self._all.values() if each.peer == peer]
-        return sorted(found, key=lambda each: each.conn)
+        connections = [other for other in self._all.values() if other.peer == peer]
+        return sorted(connections, key=lambda other: other.connection_id)
 
-    def previous_processes(self, connection: Connection) -> list[Connection]:
+    def previous_processes(self, connection: MeshConnection) -> list[MeshConnection]:
         """Return the stale connections to the same peer, left over from before that peer's router restarted."""
         others = self.of(connection.peer)
         return [other for other in others if other.remote.uid != connection.remote.uid]
 
-    def retire(self, connection: Connection) -> None:
+    def retire(self, connection: MeshConnection) -> None:
         """Record that the router process at the remote end of a connection was replaced by a newer process."""
         uids = self._previous_uids.pop(connection.peer, ())
         self._previous_uids[connection.peer] = (*uids, connection.remote.uid)[-MAX_PREVIOUS_PROCESSES:]
         if len(self._previous_uids) > limits.MAX_OWNERS:
             del self._previous_uids[next(iter(self._previous_uids))]
 
-    def is_clone(self, connection: Connection) -> bool:
+    def is_clone(self, connection: MeshConnection) -> bool:
         """Return whether a new connection reveals a clone: two running routers with the same key.
 
         That is the case if a router process that seemed to have been replaced reconnects while its replacement is still
         connected.
         """
         is_back = connection.remote.uid in self._previous_uids.get(connection.peer, ())
-        return is_back and any(each.remote.uid != connection.remote.uid for each in self.of(connection.peer))
+        return is_back and any(other.remote.uid != connection.remote.uid for other in self.of(connection.peer))
 
-    def exceeds_limit(self, connection: Connection) -> bool:
+    def exceeds_limit(self, connection: MeshConnection) -> bool:
         """Return whether the remote process has more than `MAX_CONNECTIONS_OF_PEER` connections to this peer."""
-        same = [each for each in self.of(connection.peer) if each.remote.uid == connection.remote.uid]
+        same = [other for other in self.of(connection.peer) if other.remote.uid == connection.remote.uid]
         return len(same) > limits.MAX_CONNECTIONS_OF_PEER
 
-    def duplicates(self, connection: Connection, now: float) -> list[Connection]:
+    def duplicates(self, connection: MeshConnection, now: float) -> list[MeshConnection]:
         """Return the existing connections that a new connection duplicates: those to the same remote process."""
         others = [other for other in self.of(connection.peer) if other is not connection]
         if others:
             self._duplicated_at[connection.peer] = now
         return others
 
-    def surplus(self, peer: PeerName) -> list[Connection]:
+    def surplus(self, peer: PeerName) -> list[MeshConnection]:
         """Return the duplicate connections to a peer that should be closed: all except the oldest.
 
         Only the peer with the lower name closes duplicates, and only after new data has arrived on every connection.
         """
-        if peer not in self._duplicated_at or self._me > peer:
+        if peer not in self._duplicated_at or self._local_peer > peer:
             return []
         local = self.of(peer)
-        if not all(each.is_established and each.received_at > self._duplicated_at[peer] for each in local):
+        if not all(other.is_established and other.received_at > self._duplicated_at[peer] for other in local):
             return []
         del self._duplicated_at[peer]
         return local[1:]
 
-    def silent(self, now: float) -> list[Connection]:
+    def timed_out(self, now: float) -> list[MeshConnection]:
         """Return the connections whose idle timeout has expired."""
-        return [each for each in self._all.values() if self._dead_at(each) <= now]
+        return [other for other in self._all.values() if self._dead_at(other) <= now]
 
-    def silence_due(self) -> float:
+    def next_timeout_at(self) -> float:
         """Return the earliest idle deadline of all connections."""
         return min(map(self._dead_at, self._all.values()), default=inf)
 
-    def _dead_at(self, connection: Connection) -> float:
+    def _dead_at(self, connection: MeshConnection) -> float:
         """Return the time at which a connection times out for lack of received data.
 
         A shorter timeout applies if the peer sends data only on a newer connection. The peer has then probably closed
@@ -160,7 +160,7 @@ class Connections:
         dead_at = connection.received_at + limits.DEAD_AFTER_S
         started = self._duplicated_at.get(connection.peer, inf)
         if connection.received_at <= started < dead_at and any(
-            each.received_at > started for each in self.of(connection.peer)
+            other.received_at > started for other in self.of(connection.peer)
         ):
             return min(dead_at, started + limits.ABANDONED_AFTER_S)
         return dead_at
@@ -176,28 +176,28 @@ class Connections:
         for connection in self._all.values():
             best.setdefault(connection.peer, connection)
         ordered = sorted(best.items())
-        return tuple(LinkRecord(name, each.outbound, each.address, each.is_established) for name, each in ordered)
+        return tuple(LinkRecord(name, other.outbound, other.address, other.is_established) for name, other in ordered)
 
     def views(self) -> list[ConnectionView]:
         """Return snapshots of all connections, the oldest first."""
         return [
             ConnectionView(
-                conn=each.conn,
-                peer=each.peer,
-                nickname=each.remote.nickname,
-                address=each.address,
-                outbound=each.outbound,
-                established=each.is_established,
-                since=each.since,
-                rtt_s=each.rtt_s,
-                congested=each.is_congested,
-                features=each.remote.features,
+                connection_id=other.connection_id,
+                peer=other.peer,
+                nickname=other.remote.nickname,
+                address=other.address,
+                outbound=other.outbound,
+                established=other.is_established,
+                since=other.since,
+                rtt_s=other.rtt_s,
+                congested=other.is_congested,
+                features=other.remote.features,
             )
-            for each in sorted(self._all.values(), key=lambda each: each.conn)
+            for other in sorted(self._all.values(), key=lambda other: other.connection_id)
         ]
 
     def _choose(self, peer: PeerName) -> None:
-        established = [each for each in self.of(peer) if each.is_established]
+        established = [other for other in self.of(peer) if other.is_established]
         if established:
             self.chosen[peer] = established[0]
         else:

@@ -14,21 +14,41 @@ from typing import TYPE_CHECKING
 from store.changes import Change
 from weave.addresses import join_host_port
 from weave.mesh import limits
-from weave.mesh.connections import Connection, Connections
+from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.dialing import stored_peers
 from weave.mesh.dialing.dial_address import gossiped_key, key_host
 from weave.mesh.dialing.planner import Planner, PlannerConfig
-from weave.mesh.effects import Changed, CloneSeen, Close, Commit, Dial, Effect, Foreign, IncarnationBumped, Resumed
+from weave.mesh.effects import (
+    ChannelChanged,
+    CloneSeen,
+    CloseConnection,
+    Commit,
+    Dial,
+    Effect,
+    ForeignEntries,
+    IncarnationBumped,
+    Resumed,
+)
 from weave.mesh.gossip import rows
 from weave.mesh.gossip.entries import ChannelChange, Signer, Verifier
-from weave.mesh.gossip.replication import Gossip, Received
+from weave.mesh.gossip.replication import Gossip, ReceiveResult
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.heartbeats import Heartbeats
 from weave.mesh.membership import MeshMembership
-from weave.mesh.messages import Delta, Digest, Disconnect, Heartbeat, Message, SummaryList, Unicast, Unknown, Want
+from weave.mesh.messages import (
+    Delta,
+    Digest,
+    Disconnect,
+    EntryRequest,
+    Heartbeat,
+    Message,
+    SummaryList,
+    Unicast,
+    UnknownMessage,
+)
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 from weave.mesh.routing import topology
-from weave.mesh.routing.network import Memo, Network
+from weave.mesh.routing.network import MeshNetwork, RouteCache
 from weave.mesh.routing.relays import Relays
 from weave.mesh.routing.unicast import UnicastRouter
 from weave.mesh.status import MeshStatus
@@ -57,18 +77,19 @@ class MeshCore(MeshStatus):
     def __init__(
         self,
         *,
-        me: LocalPeer,
+        local_peer: LocalPeer,
         signer: Signer,
         verifier: Verifier,
         config: MeshConfig,
         rng: "Random",
         now: float,
-        memo: Memo | None = None,
+        route_cache: RouteCache | None = None,
         restored: rows.Tables | None = None,
     ) -> None:
         effects: list[Effect] = []
-        gossip = Gossip(me, signer, verifier, config, restored or {})
-        network, connections = Network(me.name, memo or Memo()), Connections(me.name)
+        gossip = Gossip(local_peer, signer, verifier, config, restored or {})
+        network = MeshNetwork(local_peer.name, route_cache or RouteCache())
+        connections = Connections(local_peer.name)
         sender = GossipSender(gossip, effects)
         chosen = PlannerConfig(
             discovery=config.discovery,
@@ -76,23 +97,30 @@ class MeshCore(MeshStatus):
             default_port=config.default_port,
             full_mesh_peers=config.full_mesh_peers,
         )
-        super().__init__(me, gossip, network, connections, sender, Planner(me=me.name, rng=rng, config=chosen))
+        super().__init__(
+            local_peer,
+            gossip,
+            network,
+            connections,
+            sender,
+            Planner(local_peer=local_peer.name, rng=rng, config=chosen),
+        )
         self._now = now
         self._effects = effects
         self._rows: list[Change] = []
-        self._relays = Relays(me.name, network, connections, sender, rng)
-        self._unicast = UnicastRouter(me.name, network, connections, sender, effects, gossip.refused)
+        self._relays = Relays(local_peer.name, network, connections, sender, rng)
+        self._unicast = UnicastRouter(local_peer.name, network, connections, sender, effects, gossip.refused)
         self._membership = MeshMembership(
-            network, connections, gossip, self._relays, effects, me=me.name, config=config, now=now
+            network, connections, gossip, self._relays, effects, local_peer=local_peer.name, config=config, now=now
         )
         self._stored_peers = stored_peers.StoredPeers((restored or {}).get(stored_peers.TABLE, {}))
         self._planner.restore(self._stored_peers.addresses, now)
         self._heartbeats = Heartbeats(connections, gossip, sender, rng, now)
         self._is_planning_due = True
         self._clone_reported = False
-        self._silence_due = inf
+        self._timeout_due = inf
         """When the next connection may time out."""
-        self._sweep_due = now + limits.FLOOR_DELAY_S if me.incarnation > 1 else inf
+        self._sweep_due = now + limits.FLOOR_DELAY_S if local_peer.incarnation > 1 else inf
         """When to remove the entries of previous router processes."""
 
     # --- start and time --------------------------------------------------------------------------------------
@@ -100,36 +128,36 @@ class MeshCore(MeshStatus):
     def start(self, now: float) -> list[Effect]:
         """Announce this peer to the mesh, and pass the stored gossip entries to listeners. Call once, at start-up."""
         self._now = now
-        self._membership.publish_peer(self._me, now)
+        self._membership.publish_peer(self._local_peer, now)
         self._membership.collect_departed(now)
         restored = ((name, tuple(channel.changes())) for name, channel in self._gossip.channels() if channel.durable)
-        self._effects += [Changed(name, changes) for name, changes in restored if changes]
+        self._effects += [ChannelChanged(name, changes) for name, changes in restored if changes]
         return self._finish()
 
     def add_features(self, features: Mapping[str, Plain]) -> None:
         """Add capabilities for this peer to advertise. Call this before `start`, which gossips them."""
-        self._me = replace(self._me, features={**self._me.features, **features})
+        self._local_peer = replace(self._local_peer, features={**self._local_peer.features, **features})
 
     def advertise(self, addresses: tuple[str, ...], now: float) -> list[Effect]:
         """Publish the underlay addresses of this peer."""
         self._now = now
-        return self._republish(replace(self._me, addresses=addresses))
+        return self._republish(replace(self._local_peer, addresses=addresses))
 
     def set_feature(self, name: str, value: Plain, now: float) -> list[Effect]:
         """Set one of the capabilities that this peer advertises, and gossip the change. Call this after `start`."""
         self._now = now
-        return self._republish(replace(self._me, features={**self._me.features, name: value}))
+        return self._republish(replace(self._local_peer, features={**self._local_peer.features, name: value}))
 
-    def _republish(self, me: LocalPeer) -> list[Effect]:
+    def _republish(self, local_peer: LocalPeer) -> list[Effect]:
         """Replace this peer's description; raise `LocalError` and change nothing if other peers would reject it."""
-        self._membership.publish_peer(me, self._now)
-        self._me = me
+        self._membership.publish_peer(local_peer, self._now)
+        self._local_peer = local_peer
         return self._finish()
 
     def deadline(self) -> float:
         """Return the time to call `tick` next."""
         return min(
-            self._silence_due,
+            self._timeout_due,
             self._sweep_due,
             self._membership.deadline(),
             self._heartbeats.due,
@@ -147,8 +175,8 @@ class MeshCore(MeshStatus):
             self._connections.extend_deadlines(now)
         if late_s > limits.SUSPENDED_S:
             self._effects.append(Resumed())  # first, so that no component acts on stale state
-        if now >= self._silence_due:
-            self._close_silent()
+        if now >= self._timeout_due:
+            self._close_timed_out()
         if now >= self._membership.graph_due:
             self._refresh_graph()
         if now >= self._membership.links_due:
@@ -193,35 +221,35 @@ class MeshCore(MeshStatus):
         self._planner.inbound_dial(host, now)
 
     def connection_up(
-        self, conn: int, remote: RemotePeer, *, address: str, outbound: bool, target: str | None, now: float
+        self, connection_id: int, remote: RemotePeer, *, address: str, outbound: bool, target: str | None, now: float
     ) -> list[Effect]:
         """Add a connection after its handshake; `address` is the remote address, `target` the dialled address."""
         self._now = now
-        self._planner.connected(conn, remote.name, address, outbound, target, now)
-        connection = Connection(conn, remote, address, outbound, since=now, received_at=now)
+        self._planner.connected(connection_id, remote.name, address, outbound, target, now)
+        connection = MeshConnection(connection_id, remote, address, outbound, since=now, received_at=now)
         self._connections.add(connection)
         rejection = self._rejection(connection)
         if rejection:
             self.refuse(rejection)
             self._close(connection, rejection)
             return self._finish()
-        for each in self._connections.previous_processes(connection):
-            self._connections.retire(each)
-            if key_host(each.address) != key_host(connection.address):
-                self._sender.send(connection, self._clone_report(PREVIOUS_KIND, each))
-            self._close(each, RESTARTED)
+        for stale in self._connections.previous_processes(connection):
+            self._connections.retire(stale)
+            if key_host(stale.address) != key_host(connection.address):
+                self._sender.send(connection, self._clone_report(PREVIOUS_KIND, stale))
+            self._close(stale, RESTARTED)
         self._heartbeats.send(connection, now)
         duplicates = self._connections.duplicates(connection, now)
         for duplicate in duplicates:
             self._heartbeats.send(duplicate, now)
         timeout_s = limits.ABANDONED_AFTER_S if duplicates else limits.DEAD_AFTER_S
-        self._silence_due = min(self._silence_due, now + timeout_s)
+        self._timeout_due = min(self._timeout_due, now + timeout_s)
         self._links_changed()
         return self._finish()
 
-    def connection_down(self, conn: int, reason: str, now: float) -> list[Effect]:
+    def connection_down(self, connection_id: int, reason: str, now: float) -> list[Effect]:
         """Remove a closed connection; do nothing if this peer initiated the close."""
-        connection = self._connections.get(conn)
+        connection = self._connections.get(connection_id)
         if connection is None:
             return []
         self._now = now
@@ -235,15 +263,15 @@ class MeshCore(MeshStatus):
         self._is_planning_due = True
         return self._finish()
 
-    def received(self, conn: int, now: float) -> None:
+    def received(self, connection_id: int, now: float) -> None:
         """Record that bytes arrived on a connection, even if no message is complete yet."""
-        connection = self._connections.get(conn)
+        connection = self._connections.get(connection_id)
         if connection is not None:
             connection.received_at = now
 
-    def congested(self, conn: int, is_congested: bool, now: float) -> list[Effect]:
+    def congested(self, connection_id: int, is_congested: bool, now: float) -> list[Effect]:
         """Pause gossip while the send buffer of a connection is full, and resume it afterwards."""
-        connection = self._connections.get(conn)
+        connection = self._connections.get(connection_id)
         if connection is None:
             return []
         self._now = now
@@ -275,10 +303,10 @@ class MeshCore(MeshStatus):
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._now = now
         identities = self._gossip.identities
-        known = identities.names().union(self._stored_peers.addresses) - {self._me.name}
+        known = identities.names().union(self._stored_peers.addresses) - {self._local_peer.name}
         evicted = {name for name in known if not is_kept(name, identities.of(name) or b"")}
         for view in self._connections.views():
-            connection = self._connections.get(view.conn)
+            connection = self._connections.get(view.connection_id)
             if connection is not None and view.peer in evicted:
                 self._close(connection, reason)
         self._membership.forget(sorted(evicted), now)
@@ -290,7 +318,7 @@ class MeshCore(MeshStatus):
         self._planner.peers_left(peers, self._now)
         self._is_planning_due = True
 
-    def _rejection(self, connection: Connection) -> str:
+    def _rejection(self, connection: MeshConnection) -> str:
         """Return the reason to reject a new connection, or an empty string to accept it."""
         rejection = self._gossip.identities.admit(connection.peer, connection.remote.identity)
         if rejection:
@@ -301,28 +329,28 @@ class MeshCore(MeshStatus):
             return CLONED
         return TOO_MANY if self._connections.exceeds_limit(connection) else ""
 
-    def _clone_report(self, kind: str, connection: Connection) -> Unicast:
+    def _clone_report(self, kind: str, connection: MeshConnection) -> Unicast:
         """Build the unicast that warns a peer: a second host with its identity key has opened this connection."""
         seen_at = join_host_port(key_host(connection.address), connection.remote.control_port)
-        return Unicast(self._me.name, connection.peer, 0, kind, seen_at.encode())
+        return Unicast(self._local_peer.name, connection.peer, 0, kind, seen_at.encode())
 
-    def _close(self, connection: Connection, reason: str, *, notify: bool = True) -> None:
+    def _close(self, connection: MeshConnection, reason: str, *, notify: bool = True) -> None:
         if notify:
             self._sender.send(connection, Disconnect(reason[: limits.MAX_REASON_CHARS]))
-        self._effects.append(Close(connection.conn, reason))
+        self._effects.append(CloseConnection(connection.connection_id, reason))
         self._drop(connection, reason)
 
-    def _drop(self, connection: Connection, reason: str) -> None:
+    def _drop(self, connection: MeshConnection, reason: str) -> None:
         self._connections.remove(connection)
         self._sender.drop(connection)
-        self._gossip.drop(connection.conn)
-        self._planner.disconnected(connection.conn, reason, self._now)
+        self._gossip.drop(connection.connection_id)
+        self._planner.disconnected(connection.connection_id, reason, self._now)
         self._links_changed()
 
-    def _close_silent(self) -> None:
-        for connection in self._connections.silent(self._now):
+    def _close_timed_out(self) -> None:
+        for connection in self._connections.timed_out(self._now):
             self._close(connection, SILENT, notify=False)
-        self._silence_due = self._connections.silence_due()
+        self._timeout_due = self._connections.next_timeout_at()
 
     def _links_changed(self) -> None:
         self._membership.links_changed(self._now)
@@ -334,19 +362,19 @@ class MeshCore(MeshStatus):
         """Set an entry of this peer in a channel, or withdraw it with None; raise `LocalError` if it is refused."""
         self._now = now
         self._rows += self._gossip.publish(channel, key, value, self._relays.next_hops, now)
-        self._membership.entries_merged(channel, (self._me.name,), now)
+        self._membership.entries_merged(channel, (self._local_peer.name,), now)
         return self._finish()
 
     def write_ahead_rows(self, channel: str, key: bytes, value: bytes | None) -> list[Change]:
         """Return the state file rows that persist a gossip entry. The caller stores them before it calls `publish`."""
         self._gossip.check(channel, key, value)
         entry = self._gossip.authors[channel].draft(key, value)
-        return [rows.identity_row(self._me.name, self._me.identity), rows.entry_row(channel, entry)]
+        return [rows.identity_row(self._local_peer.name, self._local_peer.identity), rows.entry_row(channel, entry)]
 
     def send(self, destination: PeerName, kind: str, payload: bytes, now: float) -> list[Effect]:
         """Send a unicast message; it may be lost."""
         self._now = now
-        self._unicast.route(Unicast(self._me.name, destination, 0, kind, payload))
+        self._unicast.route(Unicast(self._local_peer.name, destination, 0, kind, payload))
         return self._finish()
 
     def retire(self, now: float) -> list[Effect]:
@@ -364,9 +392,9 @@ class MeshCore(MeshStatus):
 
     # --- messages --------------------------------------------------------------------------------------------
 
-    def message(self, conn: int, message: Message, now: float) -> list[Effect]:
+    def message(self, connection_id: int, message: Message, now: float) -> list[Effect]:
         """Process a message that arrived on a connection."""
-        connection = self._connections.get(conn)
+        connection = self._connections.get(connection_id)
         if connection is None:
             return []
         self._now = now
@@ -379,15 +407,18 @@ class MeshCore(MeshStatus):
             self._close(surplus, DUPLICATE_CONNECTION)
         return self._finish()
 
-    def _handle(self, connection: Connection, message: Message) -> None:
+    def _handle(self, connection: MeshConnection, message: Message) -> None:
         match message:
             case Heartbeat():
                 self._on_heartbeat(connection, message)
             case Delta():
                 self._on_delta(connection, message)
-            case Digest() | SummaryList() | Want():
+            case Digest() | SummaryList() | EntryRequest():
                 self._on_exchange(connection, message)
-            case Unicast() if message.destination == self._me.name and message.kind in (CLONE_KIND, PREVIOUS_KIND):
+            case Unicast() if message.destination == self._local_peer.name and message.kind in (
+                CLONE_KIND,
+                PREVIOUS_KIND,
+            ):
                 self._on_clone_report(message)
             case Unicast():
                 self._unicast.receive(connection, message)
@@ -396,7 +427,7 @@ class MeshCore(MeshStatus):
                 if message.reason in (RESTARTED, CLONED):
                     self._clones.add_own(self._now, has_witness=True)
                 self._close(connection, message.reason, notify=False)
-            case Unknown():
+            case UnknownMessage():
                 self.refuse("message of a later version")
 
     def _on_clone_report(self, message: Unicast) -> None:
@@ -407,19 +438,21 @@ class MeshCore(MeshStatus):
         if message.kind == CLONE_KIND:
             self._clones.add_own(self._now, has_witness=True)
 
-    def _on_heartbeat(self, connection: Connection, message: Heartbeat) -> None:
-        is_first = connection.stamp == 0
+    def _on_heartbeat(self, connection: MeshConnection, message: Heartbeat) -> None:
+        is_first = connection.timestamp == 0
         self._heartbeats.received(connection, message, self._now)
         if connection.is_congested:
             return  # a peer that does not read fast enough gets no further messages
-        if not is_first or self._me.name < connection.peer:  # the peer with the lower name starts the first exchange
+        if (
+            not is_first or self._local_peer.name < connection.peer
+        ):  # the peer with the lower name starts the first exchange
             is_quiet = self._now - self._membership.reach_changed_at >= limits.QUIET_BEFORE_EXCHANGE_S
             self._sender.send_all(connection, self._gossip.compare_roots(connection, is_first, is_quiet, self._now))
         if not message.echo:
             self._heartbeats.send(connection, self._now)  # reply immediately, so that both ends measure the RTT
 
-    def _on_delta(self, connection: Connection, message: Delta) -> None:
-        received = self._gossip.receive(connection.conn, message, self._relays.next_hops, self._now)
+    def _on_delta(self, connection: MeshConnection, message: Delta) -> None:
+        received = self._gossip.receive(connection.connection_id, message, self._relays.next_hops, self._now)
         self._rows += received.rows
         if received.changes:
             self._membership.entries_changed(message.channel, received.changes, self._now)
@@ -431,21 +464,21 @@ class MeshCore(MeshStatus):
             self._handle_foreign(message.channel, received)
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is not None:
-            for other, item in anti_entropy.on_answer(connection, message.root, self._now):
-                self._sender.send(other, item)
+            for other, reply in anti_entropy.on_answer(connection, message.root, self._now):
+                self._sender.send(other, reply)
 
-    def _handle_foreign(self, channel: str, received: Received) -> None:
+    def _handle_foreign(self, channel: str, received: ReceiveResult) -> None:
         """Handle gossip entries that have this peer's signature, but come from an earlier run or a cloned host."""
         self._effects.append(
-            Foreign(channel, tuple(ChannelChange(each.owner, each.key, each.value) for each in received.foreign))
+            ForeignEntries(channel, tuple(ChannelChange(each.owner, each.key, each.value) for each in received.foreign))
         )
         if received.is_from_clone:
             self._clones.add_own(self._now)
         for entry in received.foreign:
             if entry.key == topology.PEER_KEY:
-                self._clones.suspect(topology.other_addresses(entry.value, self._me), self._now)
+                self._clones.suspect(topology.other_addresses(entry.value, self._local_peer), self._now)
 
-    def _on_exchange(self, connection: Connection, message: Digest | SummaryList | Want) -> None:
+    def _on_exchange(self, connection: MeshConnection, message: Digest | SummaryList | EntryRequest) -> None:
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is None or connection.is_congested:
             return
@@ -482,7 +515,7 @@ class MeshCore(MeshStatus):
         step = self._planner.plan(self._now)
         self._effects.extend(map(Dial, step.dial))
         self._rows += self._stored_peers.update(self._planner.peers_to_store())
-        for conn in step.close:
-            connection = self._connections.get(conn)
+        for connection_id in step.close:
+            connection = self._connections.get(connection_id)
             if connection is not None:
                 self._close(connection, SURPLUS)

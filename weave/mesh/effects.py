@@ -10,18 +10,18 @@ from weave.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)
-class Send:
+class SendOnConnection:
     """Send a message on a connection."""
 
-    conn: int
+    connection_id: int
     message: Message
 
 
 @dataclass(frozen=True, slots=True)
-class Close:
+class CloseConnection:
     """Send the queued messages of a connection, then close it; the reason is shown to operators."""
 
-    conn: int
+    connection_id: int
     reason: str
 
 
@@ -33,7 +33,7 @@ class Dial:
 
 
 @dataclass(frozen=True, slots=True)
-class Changed:
+class ChannelChanged:
     """Notify the listeners of a channel of the changes that other peers made."""
 
     channel: str
@@ -66,7 +66,7 @@ class Commit:
 
 
 @dataclass(frozen=True, slots=True)
-class Foreign:
+class ForeignEntries:
     """Report gossip entries that are signed with this peer's key, but that this process did not write.
 
     Either a clone wrote the entries, or the state file is an old backup and a previous router process wrote them.
@@ -95,6 +95,8 @@ class Resumed:
     """Report that this process was suspended for so long that other peers may have declared it dead."""
 
 
-LocalEvent: TypeAlias = Foreign | IncarnationBumped | CloneSeen | Resumed
+LocalEvent: TypeAlias = ForeignEntries | IncarnationBumped | CloneSeen | Resumed
 """An effect that reports a change in the local peer's state."""
-Effect: TypeAlias = Send | Close | Dial | Changed | Deliver | PeersChanged | Commit | LocalEvent
+Effect: TypeAlias = (
+    SendOnConnection | CloseConnection | Dial | ChannelChanged | Deliver | PeersChanged | Commit | LocalEvent
+)

@@ -10,7 +10,7 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 from weave.mesh import limits
-from weave.mesh.connections import Connection, Connections
+from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.messages import Heartbeat
@@ -43,27 +43,29 @@ class Heartbeats:
         """Send one round of heartbeats, on the few uncongested connections that have waited longest for one."""
         self.due = round(now + limits.HEARTBEAT_INTERVAL_S)  # aligned to a full second: see weave.clock
         count = max(limits.HEARTBEATS_PER_ROUND, ceil(len(self._connections) / limits.HEARTBEAT_ROUNDS))
-        ready = [each for each in self._connections if not each.is_congested]  # a full buffer needs no more messages
+        ready = [
+            connection for connection in self._connections if not connection.is_congested
+        ]  # a full buffer needs no more messages
         for connection in nsmallest(count, ready, key=_priority):
             self.send(connection, now)
 
-    def send(self, connection: Connection, now: float) -> None:
+    def send(self, connection: MeshConnection, now: float) -> None:
         """Send a heartbeat immediately."""
-        held = round((now - connection.stamp_at) * _MICROSECONDS) if connection.stamp else 0
+        held = round((now - connection.timestamp_received_at) * _MICROSECONDS) if connection.timestamp else 0
         stamp = 1 + round((now - connection.since) * _MICROSECONDS)
-        connection.beat_at = now
-        self._sender.send(connection, Heartbeat(stamp, connection.stamp, held, self._gossip.roots()))
+        connection.heartbeat_at = now
+        self._sender.send(connection, Heartbeat(stamp, connection.timestamp, held, self._gossip.roots()))
 
-    def received(self, connection: Connection, message: Heartbeat, now: float) -> None:
+    def received(self, connection: MeshConnection, message: Heartbeat, now: float) -> None:
         """Store the root hashes of a received heartbeat, and compute the round-trip time."""
-        connection.stamp = message.stamp
-        connection.stamp_at = now
+        connection.timestamp = message.timestamp
+        connection.timestamp_received_at = now
         connection.roots = dict(message.roots)
         if message.echo:
             sent_at = connection.since + message.echo / _MICROSECONDS
-            connection.rtt_s = max(0.0, now - sent_at - message.held / _MICROSECONDS)
+            connection.rtt_s = max(0.0, now - sent_at - message.echo_delay / _MICROSECONDS)
 
 
-def _priority(connection: Connection) -> tuple[float, int]:
+def _priority(connection: MeshConnection) -> tuple[float, int]:
     bonus_s = UNMEASURED_BONUS_S if connection.rtt_s is None else 0.0
-    return connection.beat_at - bonus_s, connection.conn
+    return connection.heartbeat_at - bonus_s, connection.connection_id

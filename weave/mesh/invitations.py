@@ -53,8 +53,8 @@ def make_token(randomness: bytes) -> str:
 
 def find_token(text: str) -> str | None:
     """Return the token in a text, such as the whole line that `weave invite` prints; None if there is none."""
-    found = _TOKEN.search(text)
-    return None if found is None else found[0].lower()
+    match = _TOKEN.search(text)
+    return None if match is None else match[0].lower()
 
 
 def token_psk(token: str) -> bytes:
@@ -71,7 +71,7 @@ def key_id(key: bytes) -> str:
 class Invitations:
     """The invitation tokens that this router currently accepts."""
 
-    _ends: dict[bytes, float] = field(default_factory=dict, repr=False)
+    _expires_at: dict[bytes, float] = field(default_factory=dict, repr=False)
     """The expiry time of each token's key."""
     _failed_attempts: int = 0
 
@@ -82,24 +82,24 @@ class Invitations:
                 f"limit of {MAX_OPEN} open invitations reached; each expires when used, or after "
                 f"{VALID_S / 60:g} minutes"
             )
-        self._ends[token_psk(token)] = now + VALID_S
+        self._expires_at[token_psk(token)] = now + VALID_S
 
     def keys(self, now: float) -> tuple[bytes, ...]:
         """Return the pre-shared keys of the tokens that are valid now."""
-        self._ends = {key: end for key, end in self._ends.items() if now < end}
-        if not self._ends:
+        self._expires_at = {key: end for key, end in self._expires_at.items() if now < end}
+        if not self._expires_at:
             self._failed_attempts = 0
-        return tuple(self._ends)
+        return tuple(self._expires_at)
 
     def redeem(self, key: bytes, now: float) -> bool:
         """Consume a token; return False if another host has used it, or if it has expired."""
         is_valid = key in self.keys(now)
-        self._ends.pop(key, None)
+        self._expires_at.pop(key, None)
         return is_valid
 
     def remaining_s(self, now: float) -> dict[str, float]:
         """Return the remaining lifetime of each open invitation by its ID, the oldest invitation first."""
-        return {key_id(key): self._ends[key] - now for key in self.keys(now)}
+        return {key_id(key): self._expires_at[key] - now for key in self.keys(now)}
 
     def revoke(self, invitation_id: str, now: float) -> bool:
         """Revoke an invitation; return False if no open invitation has this ID."""
@@ -107,7 +107,7 @@ class Invitations:
 
     def revoke_all(self) -> None:
         """Revoke all open invitations."""
-        self._ends.clear()
+        self._expires_at.clear()
 
     def refused(self, now: float) -> bool:
         """Count a handshake that failed because of a wrong pre-shared key, if any invitation is open.
@@ -149,13 +149,15 @@ class JoinSettings:
     def decode(cls, data: bytes) -> "JoinSettings":
         """Decode the join settings from the inviting router; raise `WireError` if invalid. Ignore unknown fields."""
         received = expect_map(unpack(data, max_bytes=MAX_SETTINGS_BYTES, max_items=MAX_ITEMS), "join settings")
-        password = expect_str(received.get("password"), "password", most=MAX_PASSWORD_BYTES)
+        password = expect_str(received.get("password"), "password", max_len=MAX_PASSWORD_BYTES)
         if password and not _fits_password_file(password):
             raise WireError("the received password has leading or trailing spaces or control characters")
         peers = [expect_str(peer, "a peer") for peer in expect_list(received.get("peers"), "peers")]
         options = expect_map(received.get("options"), "options")
         shared = {
-            name: expect_str(options[name], name, most=MAX_SETTINGS_BYTES) for name in SHARED_OPTIONS if name in options
+            name: expect_str(options[name], name, max_len=MAX_SETTINGS_BYTES)
+            for name in SHARED_OPTIONS
+            if name in options
         }
         if not all(map(_PEER.fullmatch, peers)) or not all(map(_VALUE.fullmatch, shared.values())):
             raise WireError("a peer address or option in the join settings contains invalid characters")

@@ -22,7 +22,8 @@ class ProbeWatch:
     def observe(self, segments: int, now: float) -> float:
         """Record the connection's count of received segments; return the seconds since the count last changed."""
         if segments != self._segments:
-            self._segments, self._changed_at = segments, now
+            self._segments = segments
+            self._changed_at = now
         silence_s = now - self._changed_at
         is_overdue = round(silence_s) >= limits.ONE_SIDED_OVERDUE_S  # the poll interval is 1 s, with jitter
         self.keepalive_idle_s = limits.ONE_SIDED_IDLE_S if is_overdue else round(limits.DEAD_AFTER_S)

@@ -4,7 +4,8 @@ Limits on data received from other peers are enforced in `messages`, `gossip.cha
 """
 
 # --- liveness ---------------------------------------------------------------------------------------------------
-KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S = 3, 1
+KEEPALIVE_IDLE_S = 3
+KEEPALIVE_INTERVAL_S = 1
 """TCP keep-alive: the kernel sends the first probe after 3 s without data, then one each second. Five may be lost."""
 ONE_SIDED_IDLE_S = 4
 """One-sided keep-alive: the end that dialled sends the first probe after 4 s without data. Four may be lost."""

@@ -18,10 +18,10 @@ import trio
 from weave.errors import RemoteError
 from weave.mesh import limits
 from weave.mesh.handshake.exchange import Established, Handshake, HandshakeRefused
-from weave.mesh.handshake.framing import Session
+from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.reasons import Reason
 from weave.mesh.keepalive import ProbeWatch
-from weave.mesh.messages import Delta, Message, decode, encode, pieces
+from weave.mesh.messages import Delta, Message, decode, encode, split_delta
 
 HANDSHAKE_DEADLINE_S = 5.0
 """The timeout of a handshake (two round trips). It keeps unauthenticated peers from occupying handshake slots."""
@@ -42,9 +42,9 @@ class LinkClosed(RemoteError):  # noqa: N818 - the name says what happened
 class Link:
     """An established connection, with its encrypted session, its send queue and its counters."""
 
-    conn: int
+    connection_id: int
     stream: trio.SocketStream
-    session: Session
+    session: NoiseSession
     on_congested: Callable[[int, bool], None]
     on_received: Callable[[int], None]
     on_malformed: Callable[[int, RemoteError], None]
@@ -68,7 +68,7 @@ class Link:
         self._wake.set()
         if self._queued_bytes > OUTBOX_HIGH_WATER_BYTES and not self._congested:
             self._congested = True
-            self.on_congested(self.conn, True)
+            self.on_congested(self.connection_id, True)
 
     def close(self, reason: str) -> None:
         """Close the link when all queued messages are sent, or after `CLOSE_DEADLINE_S`."""
@@ -117,12 +117,12 @@ class Link:
             while self._outbox:
                 batch = [self._outbox.popleft() for _ in range(min(64, len(self._outbox)))]
                 self._queued_bytes -= sum(map(len, batch))
-                data = b"".join(map(self.session.seal, batch))
+                data = b"".join(map(self.session.encrypt, batch))
                 await self.stream.send_all(data)
                 self.sent_bytes += len(data)
             if self._congested and self._queued_bytes < OUTBOX_LOW_WATER_BYTES:
                 self._congested = False
-                self.on_congested(self.conn, False)
+                self.on_congested(self.connection_id, False)
             if self.close_reason:
                 self.scope.cancel()
 
@@ -133,19 +133,19 @@ class Link:
                 try:
                     message = decode(payload)
                 except RemoteError as exc:
-                    self.on_malformed(self.conn, exc)
+                    self.on_malformed(self.connection_id, exc)
                     continue
                 if not isinstance(message, Delta):
-                    on_message(self.conn, message)
+                    on_message(self.connection_id, message)
                     continue
-                for piece in pieces(message):  # merging is slow, and DNS queries are answered on this thread
-                    on_message(self.conn, piece)
+                for piece in split_delta(message):  # merging is slow, and DNS queries are answered on this thread
+                    on_message(self.connection_id, piece)
                     await trio.lowlevel.checkpoint()
             data = await self.stream.receive_some(RECEIVE_BYTES)
             if not data:
                 raise LinkClosed("the other end closed the connection")
             self.received_bytes += len(data)
-            self.on_received(self.conn)
+            self.on_received(self.connection_id)
 
 
 def _keep_alive(stream: trio.SocketStream, idle_s: int) -> None:

@@ -10,13 +10,13 @@ from math import inf
 
 from weave.mesh import limits
 from weave.mesh.connections import Connections
-from weave.mesh.effects import Changed, Commit, Effect, PeersChanged
+from weave.mesh.effects import ChannelChanged, Commit, Effect, PeersChanged
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeers
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import Gossip, Removed
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
-from weave.mesh.routing.network import Addresses, Network, Reach
+from weave.mesh.routing.network import Addresses, MeshNetwork, TopologyChange
 from weave.mesh.routing.relays import Relays
 from weave.names import PeerName
 
@@ -26,13 +26,13 @@ class MeshMembership:
 
     def __init__(
         self,
-        network: Network,
+        network: MeshNetwork,
         connections: Connections,
         gossip: Gossip,
         relays: Relays,
         effects: list[Effect],
         *,
-        me: PeerName,
+        local_peer: PeerName,
         config: MeshConfig,
         now: float,
     ) -> None:
@@ -45,7 +45,7 @@ class MeshMembership:
         self._gossip = gossip
         self._relays = relays
         self._effects = effects
-        self._me = me
+        self._local_peer = local_peer
         self._discovery = config.discovery
         self._departed = DepartedPeers(
             [channel for _, channel in gossip.channels() if channel.durable], config.retention
@@ -62,11 +62,11 @@ class MeshMembership:
 
     # --- this peer -------------------------------------------------------------------------------------------
 
-    def publish_peer(self, me: LocalPeer, now: float) -> None:
+    def publish_peer(self, local_peer: LocalPeer, now: float) -> None:
         """Publish this peer's description (nickname, addresses, capabilities) in the topology channel."""
-        value = topology.peer_record_of(me)
+        value = topology.peer_record_of(local_peer)
         self._gossip.publish(topology.CHANNEL, topology.PEER_KEY, value, self._relays.next_hops, now)
-        self._network.apply([ChannelChange(me.name, topology.PEER_KEY, value)])
+        self._network.apply([ChannelChange(local_peer.name, topology.PEER_KEY, value)])
         self._topology_changed(now)
 
     def links_changed(self, now: float) -> None:
@@ -91,12 +91,12 @@ class MeshMembership:
     def entries_changed(self, channel: str, changes: Sequence[ChannelChange], now: float) -> None:
         """Notify a gossip channel's listeners of changes; apply topology changes to the graph."""
         if channel != topology.CHANNEL:
-            self._effects.append(Changed(channel, tuple(changes)))
+            self._effects.append(ChannelChanged(channel, tuple(changes)))
             return
         self._gossip.refused.update(self._network.apply(changes))
         self._topology_changed(now)
 
-    def refresh(self, now: float) -> Reach:
+    def refresh(self, now: float) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
         self.graph_due = inf
         self._graph_done_at = now
@@ -143,7 +143,7 @@ class MeshMembership:
         self.review_due = inf
         present = self._network.reachable.union(connection.peer for connection in self._connections)
         departed = self._departed
-        if self._collects(self._me):
+        if self._collects(self._local_peer):
             departed.review(present, self._gossip.retired(), now)
         has_older_router = not all(map(self._collects, self._network.reachable))
         if not has_older_router:

@@ -2,8 +2,8 @@
 
     [type, field, field, ...]      msgpack; further fields are skipped, so that later versions can add some
 
-A message of an unknown type decodes to `Unknown`. An invalid message raises `WireError`. An invalid entry in a delta is
-left out and counted, so that the valid ones are still merged.
+A message of an unknown type decodes to `UnknownMessage`. An invalid message raises `WireError`. An invalid entry in a
+delta is left out and counted, so that the valid ones are still merged.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from typing import TypeAlias
 from weave import wire
 from weave.mesh import limits
 from weave.mesh.gossip.channel import Summary
-from weave.mesh.gossip.entries import Entry
+from weave.mesh.gossip.entries import GossipEntry
 from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 from weave.wire import WireError
 
@@ -25,11 +25,11 @@ _GROUP_OVERHEAD_BYTES = 16
 class Heartbeat:
     """A liveness message with the root hashes of all channels; its timestamps measure the round-trip time."""
 
-    stamp: int
+    timestamp: int
     """The time of the sender's clock, in microseconds."""
     echo: int
     """The echo of the last timestamp that the sender received; 0 if none."""
-    held: int
+    echo_delay: int
     """The time from receiving the echoed timestamp to sending this message, in microseconds."""
     roots: tuple[tuple[str, int], ...]
     """The root hash of each non-empty gossip channel."""
@@ -53,7 +53,7 @@ class SummaryList:
 
 
 @dataclass(frozen=True, slots=True)
-class Want:
+class EntryRequest:
     """Requests the gossip entries of the listed peers that are newer than the given versions."""
 
     channel: str
@@ -61,12 +61,12 @@ class Want:
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class EntryGroup:
     """The gossip entries that one peer published, with the identity that signed them."""
 
     owner: PeerName
     identity: bytes
-    entries: tuple[Entry, ...]
+    entries: tuple[GossipEntry, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,23 +74,23 @@ class Delta:
     """A batch of gossip entries. The last batch of an anti-entropy reply also carries the sender's root hash."""
 
     channel: str
-    groups: tuple[Group, ...]
+    groups: tuple[EntryGroup, ...]
     root: int | None = None
     malformed: int = 0
     """The number of invalid entries that decoding left out; not part of the message."""
 
 
-def pieces(delta: Delta) -> Iterator[Delta]:
+def split_delta(delta: Delta) -> Iterator[Delta]:
     """Split a delta into smaller deltas that have the same effect when merged in order."""
     size = limits.MERGE_BATCH_SIZE
     groups = [
-        Group(group.owner, group.identity, group.entries[start : start + size])
+        EntryGroup(group.owner, group.identity, group.entries[start : start + size])
         for group in delta.groups
         for start in range(0, len(group.entries), size)
     ]
-    chosen: list[Group] = []
+    chosen: list[EntryGroup] = []
     for group in groups:
-        if chosen and sum(len(each.entries) for each in chosen) + len(group.entries) > size:
+        if chosen and sum(len(group.entries) for group in chosen) + len(group.entries) > size:
             yield Delta(delta.channel, tuple(chosen))
             chosen = []
         chosen.append(group)
@@ -116,13 +116,13 @@ class Disconnect:
 
 
 @dataclass(frozen=True, slots=True)
-class Unknown:
+class UnknownMessage:
     """A message of an unknown type, from a later protocol version."""
 
     type: int
 
 
-Message: TypeAlias = Heartbeat | Digest | SummaryList | Want | Delta | Unicast | Disconnect | Unknown
+Message: TypeAlias = Heartbeat | Digest | SummaryList | EntryRequest | Delta | Unicast | Disconnect | UnknownMessage
 
 HEARTBEAT, DIGEST, SUMMARY_LIST, WANT, DELTA, UNICAST, DISCONNECT = range(7)
 
@@ -136,13 +136,15 @@ def _fields(message: Message) -> list[wire.Plain]:
     match message:
         case Heartbeat():
             roots: list[wire.Plain] = [[name, root] for name, root in message.roots]
-            return [HEARTBEAT, message.stamp, message.echo, message.held, roots]
+            return [HEARTBEAT, message.timestamp, message.echo, message.echo_delay, roots]
         case Digest():
             return [DIGEST, message.channel, list(message.buckets)]
         case SummaryList():
-            rows: list[wire.Plain] = [[peer_name_to_bytes(row.owner), row.top, row.hash] for row in message.rows]
+            rows: list[wire.Plain] = [
+                [peer_name_to_bytes(row.owner), row.max_version, row.hash] for row in message.rows
+            ]
             return [SUMMARY_LIST, message.channel, message.buckets, rows]
-        case Want():
+        case EntryRequest():
             wants: list[wire.Plain] = [[peer_name_to_bytes(owner), above] for owner, above in message.rows]
             return [WANT, message.channel, wants]
         case Delta():
@@ -152,11 +154,11 @@ def _fields(message: Message) -> list[wire.Plain]:
             return [UNICAST, *ends, message.hops, message.kind, message.payload]
         case Disconnect():
             return [DISCONNECT, message.reason]
-        case Unknown():
+        case UnknownMessage():
             return [message.type]
 
 
-def _group_fields(group: Group) -> list[wire.Plain]:
+def _group_fields(group: EntryGroup) -> list[wire.Plain]:
     entries = [[entry.key, entry.version, entry.value, entry.signature] for entry in group.entries]
     return [peer_name_to_bytes(group.owner), group.identity, entries]
 
@@ -170,7 +172,7 @@ def size_of(message: Message) -> int:
             return 12 + 9 * len(message.buckets)
         case SummaryList():
             return 24 + 26 * len(message.rows)
-        case Want():
+        case EntryRequest():
             return 12 + 17 * len(message.rows)
         case Delta():
             return 24 + sum(size_of_group(group) for group in message.groups)
@@ -178,11 +180,11 @@ def size_of(message: Message) -> int:
             return 24 + len(message.kind) + len(message.payload)
         case Disconnect():
             return 4 + len(message.reason)
-        case Unknown():
+        case UnknownMessage():
             return 2
 
 
-def size_of_group(group: Group) -> int:
+def size_of_group(group: EntryGroup) -> int:
     """Return the approximate encoded size, in bytes, of one peer's group of gossip entries."""
     return _GROUP_OVERHEAD_BYTES + len(group.identity) + sum(entry.size for entry in group.entries)
 
@@ -194,7 +196,7 @@ def decode(data: bytes) -> Message:
         raise WireError("message is empty")
     kind = wire.expect_int(fields[0], "message type", 0, 255)
     if kind >= len(_DECODERS):
-        return Unknown(kind)
+        return UnknownMessage(kind)
     decoder, size = _DECODERS[kind]
     if len(fields) <= size:
         raise WireError(f"message of type {kind} has too few fields: {len(fields) - 1}, expected {size}")
@@ -203,35 +205,37 @@ def decode(data: bytes) -> Message:
 
 def _decode_heartbeat(fields: list[object]) -> Message:
     stamp, echo, held = (wire.expect_int(field, "heartbeat time") for field in fields[1:4])
-    pairs = [_pair(item, "root") for item in wire.expect_list(fields[4], "roots", most=limits.MAX_CHANNELS)]
+    pairs = [_pair(encoded, "root") for encoded in wire.expect_list(fields[4], "roots", max_len=limits.MAX_CHANNELS)]
     roots = tuple((_channel(name), wire.expect_int(root, "root", 0, _U64)) for name, root in pairs)
     return Heartbeat(stamp, echo, held, roots)
 
 
 def _decode_digest(fields: list[object]) -> Message:
     buckets = wire.expect_list(fields[2], "buckets", size=limits.DIGEST_BUCKETS)
-    return Digest(_channel(fields[1]), tuple(wire.expect_int(item, "bucket", 0, _U64) for item in buckets))
+    return Digest(_channel(fields[1]), tuple(wire.expect_int(encoded, "bucket", 0, _U64) for encoded in buckets))
 
 
 def _decode_summary_list(fields: list[object]) -> Message:
     rows = []
-    for item in wire.expect_list(fields[3], "summaries", most=limits.MAX_OWNERS):
-        owner, top, digest = wire.expect_list(item, "summary")[:3] if _has(item, 3) else _short("summary")
+    for encoded in wire.expect_list(fields[3], "summaries", max_len=limits.MAX_OWNERS):
+        owner, top, digest = (
+            wire.expect_list(encoded, "summary")[:3] if _has(encoded, 3) else _truncated_error("summary")
+        )
         rows.append(Summary(_owner(owner), _version(top), wire.expect_int(digest, "hash", 0, _U64)))
     return SummaryList(_channel(fields[1]), wire.expect_int(fields[2], "buckets", 0, _U64), tuple(rows))
 
 
 def _decode_want(fields: list[object]) -> Message:
-    pairs = [_pair(item, "want") for item in wire.expect_list(fields[2], "wants", most=limits.MAX_OWNERS)]
-    return Want(_channel(fields[1]), tuple((_owner(owner), _version(above)) for owner, above in pairs))
+    pairs = [_pair(encoded, "want") for encoded in wire.expect_list(fields[2], "wants", max_len=limits.MAX_OWNERS)]
+    return EntryRequest(_channel(fields[1]), tuple((_owner(owner), _version(above)) for owner, above in pairs))
 
 
 def _decode_delta(fields: list[object]) -> Message:
     groups = []
     malformed = 0
-    for item in wire.expect_list(fields[2], "groups", most=limits.MAX_GROUPS):
+    for encoded in wire.expect_list(fields[2], "groups", max_len=limits.MAX_GROUPS):
         try:
-            group, bad = _decode_group(item)
+            group, bad = _decode_group(encoded)
         except WireError:
             malformed += 1
             continue
@@ -241,31 +245,31 @@ def _decode_delta(fields: list[object]) -> Message:
     return Delta(_channel(fields[1]), tuple(groups), root, malformed)
 
 
-def _decode_group(item: object) -> tuple[Group, int]:
-    if not _has(item, 3):
-        _short("group")
-    fields = wire.expect_list(item, "group")
+def _decode_group(encoded: object) -> tuple[EntryGroup, int]:
+    if not _has(encoded, 3):
+        _truncated_error("group")
+    fields = wire.expect_list(encoded, "group")
     owner = _owner(fields[0])
-    identity = wire.expect_bytes(fields[1], "identity", most=limits.MAX_IDENTITY_BYTES)
+    identity = wire.expect_bytes(fields[1], "identity", max_len=limits.MAX_IDENTITY_BYTES)
     entries = []
     malformed = 0
-    for raw in wire.expect_list(fields[2], "entries", most=limits.MAX_ENTRIES_PER_DELTA):
+    for raw in wire.expect_list(fields[2], "entries", max_len=limits.MAX_ENTRIES_PER_DELTA):
         try:
             entries.append(decode_entry(owner, raw))
         except WireError:
             malformed += 1
-    return Group(owner, identity, tuple(entries)), malformed
+    return EntryGroup(owner, identity, tuple(entries)), malformed
 
 
-def decode_entry(owner: PeerName, raw: object) -> Entry:
+def decode_entry(owner: PeerName, raw: object) -> GossipEntry:
     """Decode one of `owner`'s gossip entries from its raw fields; raise `WireError` if the fields are invalid."""
     if not _has(raw, 4):
-        _short("entry")
+        _truncated_error("entry")
     fields = wire.expect_list(raw, "entry")
-    key = wire.expect_bytes(fields[0], "key", most=limits.MAX_KEY_BYTES)
-    value = None if fields[2] is None else wire.expect_bytes(fields[2], "value", most=limits.MAX_VALUE_BYTES)
-    signature = wire.expect_bytes(fields[3], "signature", most=limits.MAX_SIGNATURE_BYTES)
-    return Entry(owner, key, wire.expect_int(fields[1], "version", 1), value, signature)
+    key = wire.expect_bytes(fields[0], "key", max_len=limits.MAX_KEY_BYTES)
+    value = None if fields[2] is None else wire.expect_bytes(fields[2], "value", max_len=limits.MAX_VALUE_BYTES)
+    signature = wire.expect_bytes(fields[3], "signature", max_len=limits.MAX_SIGNATURE_BYTES)
+    return GossipEntry(owner, key, wire.expect_int(fields[1], "version", 1), value, signature)
 
 
 def _decode_unicast(fields: list[object]) -> Message:
@@ -273,13 +277,13 @@ def _decode_unicast(fields: list[object]) -> Message:
         _owner(fields[1]),
         _owner(fields[2]),
         wire.expect_int(fields[3], "hops", 0, limits.MAX_HOPS),
-        wire.expect_str(fields[4], "kind", most=limits.MAX_KIND_CHARS),
-        wire.expect_bytes(fields[5], "payload", most=limits.MAX_PAYLOAD_BYTES),
+        wire.expect_str(fields[4], "kind", max_len=limits.MAX_KIND_CHARS),
+        wire.expect_bytes(fields[5], "payload", max_len=limits.MAX_PAYLOAD_BYTES),
     )
 
 
 def _decode_disconnect(fields: list[object]) -> Message:
-    return Disconnect(wire.expect_str(fields[1], "reason", most=limits.MAX_REASON_CHARS))
+    return Disconnect(wire.expect_str(fields[1], "reason", max_len=limits.MAX_REASON_CHARS))
 
 
 _DECODERS = (
@@ -294,7 +298,7 @@ _DECODERS = (
 
 
 def _channel(value: object) -> str:
-    return wire.expect_str(value, "channel", most=limits.MAX_CHANNEL_CHARS)
+    return wire.expect_str(value, "channel", max_len=limits.MAX_CHANNEL_CHARS)
 
 
 def _version(value: object) -> int:
@@ -309,12 +313,12 @@ def _has(value: object, size: int) -> bool:
     return isinstance(value, list) and len(value) >= size
 
 
-def _pair(value: object, what: str) -> tuple[object, object]:
+def _pair(value: object, subject: str) -> tuple[object, object]:
     if not _has(value, 2):
-        _short(what)
-    fields = wire.expect_list(value, what)
+        _truncated_error(subject)
+    fields = wire.expect_list(value, subject)
     return fields[0], fields[1]
 
 
-def _short(what: str) -> list[object]:
-    raise WireError(f"invalid {what}: too few fields")
+def _truncated_error(subject: str) -> list[object]:
+    raise WireError(f"invalid {subject}: too few fields")

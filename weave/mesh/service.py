@@ -25,19 +25,19 @@ from weave.mesh import limits
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.dial_address import key_host
 from weave.mesh.effects import (
-    Changed,
+    ChannelChanged,
     CloneSeen,
-    Close,
+    CloseConnection,
     Commit,
     Deliver,
     Dial,
     Effect,
-    Foreign,
+    ForeignEntries,
     IncarnationBumped,
     LocalEvent,
     PeersChanged,
     Resumed,
-    Send,
+    SendOnConnection,
 )
 from weave.mesh.gate import Gate
 from weave.mesh.gossip.entries import ChannelChange
@@ -189,8 +189,8 @@ class MeshService:
     def disconnect(self, peer: PeerName, reason: str) -> None:
         """Close the control connections to a peer."""
         for view in self.core.connections():
-            if view.peer == peer and view.conn in self._links:
-                self._links[view.conn].close(reason)
+            if view.peer == peer and view.connection_id in self._links:
+                self._links[view.connection_id].close(reason)
 
     def advertise(self, addresses: Sequence[str]) -> None:
         """Publish the underlay addresses of this peer."""
@@ -211,9 +211,9 @@ class MeshService:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._apply(self.core.evict(is_kept, reason, trio.current_time()))
 
-    def link(self, conn: int) -> Link | None:
+    def link(self, connection_id: int) -> Link | None:
         """Return the `Link` object of a control connection, so that the caller can read the traffic counters."""
-        return self._links.get(conn)
+        return self._links.get(connection_id)
 
     # -- effects ------------------------------------------------------------------------------------------------
 
@@ -230,17 +230,17 @@ class MeshService:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
-            case Send(conn, message):
-                link = self._links.get(conn)
+            case SendOnConnection(connection_id, message):
+                link = self._links.get(connection_id)
                 if link is not None:
                     link.send(message)
-            case Close(conn, reason):
-                link = self._links.get(conn)
+            case CloseConnection(connection_id, reason):
+                link = self._links.get(connection_id)
                 if link is not None:
                     link.close(reason)
             case Dial():
                 self._start_dial(effect)
-            case Changed(channel, changes):
+            case ChannelChanged(channel, changes):
                 self.on_changed(channel, changes)
             case Deliver(source, kind, payload):
                 self.on_deliver(kind, source, payload)
@@ -251,7 +251,7 @@ class MeshService:
                 self.on_peers_changed()
             case Commit(changes):
                 self.on_persist(changes)
-            case Foreign() | IncarnationBumped() | CloneSeen() | Resumed():
+            case ForeignEntries() | IncarnationBumped() | CloneSeen() | Resumed():
                 self.on_local_event(effect)
 
     async def _run_timers(self) -> None:
@@ -266,7 +266,8 @@ class MeshService:
 
         Call this before acting on gossiped state, which may be stale after a suspension.
         """
-        now, slept_s = trio.current_time(), suspended_s()
+        now = trio.current_time()
+        slept_s = suspended_s()
         if slept_s - self._slept_s > limits.SUSPENDED_S:
             self._apply(self.core.resumed(now))
         elif now - self.core.deadline() > limits.SUSPENDED_S:
@@ -354,7 +355,7 @@ class MeshService:
         with trio.move_on_after(HANDSHAKE_DEADLINE_S):
             await self.on_invited(established.hello)
             try:
-                await stream.send_all(established.session.seal(settings))
+                await stream.send_all(established.session.encrypt(settings))
             except trio.BrokenResourceError as exc:
                 raise LinkClosed("the new host closed the connection before it received the join settings") from exc
 
@@ -374,11 +375,12 @@ class MeshService:
         self, stream: trio.SocketStream, established: Established, *, address: str, target: str | None
     ) -> None:
         hello = established.hello
-        conn, self._next_conn = self._next_conn, self._next_conn + 1
-        link = Link(conn, stream, established.session, self._congested, self._on_received, self._malformed)
+        connection_id = self._next_conn
+        self._next_conn = self._next_conn + 1
+        link = Link(connection_id, stream, established.session, self._congested, self._on_received, self._malformed)
         self._configure_keepalive(link, outbound=target is not None)
         self.gate.opened(link, established)
-        self._links[conn] = link
+        self._links[connection_id] = link
         remote = RemotePeer(
             identity=hello.identity.encode(),
             name=hello.identity.name,
@@ -395,41 +397,46 @@ class MeshService:
         try:
             self._apply(
                 self.core.connection_up(
-                    conn, remote, address=address, outbound=target is not None, target=target, now=trio.current_time()
+                    connection_id,
+                    remote,
+                    address=address,
+                    outbound=target is not None,
+                    target=target,
+                    now=trio.current_time(),
                 )
             )
             self.on_connections_changed()
             reason = await link.run(established.leftover, self._message)
         finally:
-            del self._links[conn]
+            del self._links[connection_id]
             self.gate.closed(link)
             self.terminations += 1
             log.info(
                 "connection down",
                 extra=fields(peer=remote.name, nickname=hello.nickname, address=address, reason=reason),
             )
-            self._apply(self.core.connection_down(conn, reason, trio.current_time()))
+            self._apply(self.core.connection_down(connection_id, reason, trio.current_time()))
             self.on_connections_changed()
 
-    def _message(self, conn: int, message: Message) -> None:
-        if not self.gate.accepts(self._links[conn], message):
+    def _message(self, connection_id: int, message: Message) -> None:
+        if not self.gate.accepts(self._links[connection_id], message):
             return
-        self._apply(self.core.message(conn, message, trio.current_time()))
+        self._apply(self.core.message(connection_id, message, trio.current_time()))
         if self.core.refused.total() != self._logged.total():
-            self._log_rejected_entries(conn)
+            self._log_rejected_entries(connection_id)
 
-    def _on_received(self, conn: int) -> None:
-        self.core.received(conn, trio.current_time())
+    def _on_received(self, connection_id: int) -> None:
+        self.core.received(connection_id, trio.current_time())
 
-    def _malformed(self, conn: int, exc: RemoteError) -> None:
+    def _malformed(self, connection_id: int, exc: RemoteError) -> None:
         """Count and log a message that cannot be decoded; the connection stays up."""
         self.core.refuse("malformed message")
-        held_back = self._rate.admit(f"malformed {conn}", trio.current_time())
+        held_back = self._rate.admit(f"malformed {connection_id}", trio.current_time())
         if held_back is not None:
-            log.warning("message refused", extra=fields(conn=conn, reason=exc, held_back=held_back))
+            log.warning("message refused", extra=fields(conn=connection_id, reason=exc, held_back=held_back))
 
-    def _congested(self, conn: int, congested: bool) -> None:
-        self._apply(self.core.congested(conn, congested, trio.current_time()))
+    def _congested(self, connection_id: int, congested: bool) -> None:
+        self._apply(self.core.congested(connection_id, congested, trio.current_time()))
 
     # -- handshake ----------------------------------------------------------------------------------------------
 
@@ -486,11 +493,11 @@ class MeshService:
             return Reason.NO_CLUSTER, ""
         return None
 
-    def _log_rejected_entries(self, conn: int) -> None:
+    def _log_rejected_entries(self, connection_id: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""
         fresh = self.core.refused - self._logged
         self._logged = self.core.refused.copy()
-        remote = next((view for view in self.core.connections() if view.conn == conn), None)
+        remote = next((view for view in self.core.connections() if view.connection_id == connection_id), None)
         peer = "unknown" if remote is None else remote.peer
         held_back = self._rate.admit(f"records {peer}", trio.current_time())
         if held_back is not None:

@@ -21,7 +21,8 @@ LISTEN_BACKLOG = 256
 MAX_SEGMENT_BYTES = 1200
 """The TCP MSS of control connections. Segments fit the smallest IPv6 MTU, so a path MTU black hole cannot stall them.
 The listener's MSS limits both directions."""
-ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - peers connect from anywhere
+ANY_IPV4 = "0.0.0.0"  # noqa: S104 - peers connect from anywhere
+ANY_IPV6 = "::"
 
 
 def open_listeners(host: IPAddress | None, port: int) -> list[trio.SocketListener]:

@@ -12,7 +12,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.peers import LocalPeer
-from weave.mesh.routing.network import Network
+from weave.mesh.routing.network import MeshNetwork
 from weave.mesh.views import BroadcastRoute, ChannelView, ConnectionView, PeerView, UnicastRoute
 from weave.names import PeerName
 
@@ -22,14 +22,14 @@ class MeshStatus:
 
     def __init__(
         self,
-        me: LocalPeer,
+        local_peer: LocalPeer,
         gossip: Gossip,
-        network: Network,
+        network: MeshNetwork,
         connections: Connections,
         sender: GossipSender,
         planner: Planner,
     ) -> None:
-        self._me = me
+        self._local_peer = local_peer
         self._gossip = gossip
         self._network = network
         self._connections = connections
@@ -62,7 +62,7 @@ class MeshStatus:
 
     def entries_of(self, channel: str, owner: PeerName) -> list[ChannelChange]:
         """Return one peer's entries in a gossip channel, without tombstones, sorted by key."""
-        held = self._gossip.channel(channel).held(owner)
+        held = self._gossip.channel(channel).entries_of(owner)
         return (
             []
             if held is None
@@ -79,7 +79,7 @@ class MeshStatus:
 
     def addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""
-        return self._me.addresses
+        return self._local_peer.addresses
 
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all known peers."""
@@ -132,7 +132,8 @@ class MeshStatus:
             warnings.append(("peer-cloned", message))
         if self._clones.is_alive(self._now):
             message = (
-                f"another machine runs with the key of this peer ({self._me.name}), so IP allocation is suspended on "
+                f"another machine runs with the key of this peer ({self._local_peer.name}), "
+                "so IP allocation is suspended on "
                 "both; stop the clone and delete its state directory, and allocation resumes on the original"
             )
             warnings.append(("cloned", message))

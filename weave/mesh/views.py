@@ -40,7 +40,7 @@ class PeerView:
 class ConnectionView:
     """A control connection of this peer."""
 
-    conn: int
+    connection_id: int
     peer: PeerName
     nickname: str
     address: str

@@ -24,16 +24,16 @@ from weave.logs import RateLimit, fields
 from weave.nft.runner import is_accepted
 from weave.npc.denials import Denials, DeniedAttempt
 from weave.npc.domains.addresses import ResolvedAddresses
-from weave.npc.domains.journal import Journal
+from weave.npc.domains.journal import AddressJournal
 from weave.npc.domains.learner import NameLearner
 from weave.npc.endpoints import EndpointStore, RouterEndpoint, subnets_of
 from weave.npc.http.denial_log import DeniedRequest
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel import reports
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.reports import DeniedPacket
-from weave.npc.placement import Mode, Placed, Placement
+from weave.npc.placement import CompilerInput, Placement, PodSource
 from weave.npc.policy.fail_closed import FailClosed
 from weave.npc.policy.groups import mentions_of
 from weave.npc.policy.model import Protocol
@@ -69,13 +69,13 @@ class Timings:
 
 
 @dataclass(slots=True)
-class Controller:
+class PolicyController:
     """Compiles and enforces policy whenever the policy source (API server or files) or the router reports a change."""
 
     source: Source
     router_socket: Path
-    mode: Mode
-    kernel: Kernel
+    mode: PodSource
+    kernel: PolicyNetlink
     options: EnforcerOptions
     node_name: str = ""
     http_directory: Path = HTTP_DIRECTORY
@@ -87,13 +87,13 @@ class Controller:
     domain_min_lifetime_s: float = 0.0
     store: PolicyStore = field(default_factory=PolicyStore)
     endpoint_store: EndpointStore = field(default_factory=EndpointStore)
-    times: Timings = field(default_factory=Timings)
+    timings: Timings = field(default_factory=Timings)
     blocked: dict[tuple[str, str], int] = field(default_factory=dict)
     """The number of logged denied packets, by protocol and destination port."""
     denied_requests: int = 0
     """The number of HTTP requests that the proxy denied."""
     denials: Denials = field(default_factory=Denials)
-    placed: Placed | None = None
+    placed: CompilerInput | None = None
     """The input of the last compilation."""
     logging_error: str = ""
     enforced: trio.Event = field(default_factory=trio.Event)
@@ -128,10 +128,10 @@ class Controller:
         self.watch = RouterWatch(self.router_socket, self.endpoint_store, self._trigger)
         addresses = ResolvedAddresses(self.domain_min_lifetime_s)
         self.names = NameLearner(
-            self.enforcer, self._trigger, self._await_proxy, addresses, Journal(self.domains_file, addresses)
+            self.enforcer, self._trigger, self._await_proxy, addresses, AddressJournal(self.domains_file, addresses)
         )
         self.http = HttpProxy(
-            self.http_directory, self.options.bridge, self._trigger, self._explain_request, self.http_proxy
+            self.http_directory, self.options.bridge, self._trigger, self._log_denied_request, self.http_proxy
         )
         self._placement = Placement(self.mode)
 
@@ -151,7 +151,7 @@ class Controller:
             nursery.start_soon(self.names.run)
             nursery.start_soon(self.http.run)
             if self._reports:
-                nursery.start_soon(self._explain)
+                nursery.start_soon(self._log_denials)
             await self._reconciler.run()
 
     @property
@@ -174,7 +174,7 @@ class Controller:
         """Return the error that makes domain name rules fail closed; empty if there is no error or no such rule."""
         if self.enforcer.loaded is None or not self.enforcer.loaded.delays_replies:
             return ""
-        if self.mode is Mode.CONTAINERS and not self.watch.has_dns:  # Kubernetes pods use the cluster DNS
+        if self.mode is PodSource.CONTAINERS and not self.watch.has_dns:  # Kubernetes pods use the cluster DNS
             return "the router's DNS is off; start the router without --no-dns"
         return self.names.problem
 
@@ -197,11 +197,11 @@ class Controller:
             self._trigger()
 
     def _trigger(self) -> None:
-        self._reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.times.compile_s))
+        self._reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.timings.compile_s))
 
-    async def _await_proxy(self, found: Sequence[tuple[str, IPAddress]]) -> None:
+    async def _await_proxy(self, resolved: Sequence[tuple[str, IPAddress]]) -> None:
         """Wait until the HTTP proxy has loaded the rules for newly resolved IP addresses."""
-        proxied = [(name, address) for name, address in found if name in self._proxied_domains]
+        proxied = [(name, address) for name, address in resolved if name in self._proxied_domains]
         while any(
             self.placed is None or address not in self.placed.cluster.domains.get(name, ()) for name, address in proxied
         ):
@@ -218,7 +218,7 @@ class Controller:
             elif self.endpoint_store.is_synced and self.store.synced:
                 await self._enforce(endpoints)
             elif self.endpoint_store.is_synced:
-                await self._close(endpoints)
+                await self._block_new_containers(endpoints)
         except WeaveError as exc:
             self._error = str(exc)
             raise
@@ -229,7 +229,7 @@ class Controller:
         Rules without those containers would cut their connections, and would exempt them from deny rules.
         """
         is_first = self.placed is None and self.enforcer.loaded is None
-        if self.mode is not Mode.CONTAINERS or self.endpoint_store.is_complete or not is_first:
+        if self.mode is not PodSource.CONTAINERS or self.endpoint_store.is_complete or not is_first:
             return False
         return None not in self.kernel.tables()
 
@@ -242,8 +242,10 @@ class Controller:
         placed, rules = await self._compile(endpoints)
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules if self._reports else without_reports(rules))
-        self.times = Timings(compiled - start, time.perf_counter() - compiled)
-        first, self.placed, self._error = bool(self._error), placed, ""
+        self.timings = Timings(compiled - start, time.perf_counter() - compiled)
+        first = bool(self._error)
+        self.placed = placed
+        self._error = ""
         self._settled.set()
         self._settled = trio.Event()
         self.enforced.set()
@@ -262,11 +264,11 @@ class Controller:
 
     async def _report_required(self) -> None:
         """Let the router block containers after a boot while policies exist. On Kubernetes, the agent delays pods."""
-        if self.mode is Mode.CONTAINERS and self.placed is not None:
+        if self.mode is PodSource.CONTAINERS and self.placed is not None:
             cluster = self.placed.cluster
             await self.watch.report_required(bool(cluster.policies or cluster.cluster_policies))
 
-    def _place(self, endpoints: Sequence[RouterEndpoint]) -> Placed:
+    def _place(self, endpoints: Sequence[RouterEndpoint]) -> CompilerInput:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
         self.names.set_policies(self.store.cluster)
         hosts = self.endpoint_store.hosts
@@ -274,7 +276,7 @@ class Controller:
             self.store.cluster,
             knows_hosts=hosts.is_complete,
             knows_services=self.store.state.knows_services,
-            subnets=subnets_of(endpoints) if self.mode is Mode.CONTAINERS else (),
+            subnets=subnets_of(endpoints) if self.mode is PodSource.CONTAINERS else (),
         )
         placed = self._placement.place(known, endpoints, hosts.hosts)
         return replace(
@@ -287,7 +289,7 @@ class Controller:
             ),
         )
 
-    async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[Placed, PolicyRuleset]:
+    async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[CompilerInput, PolicyRuleset]:
         placed = self._place(endpoints)
         plan = plan_requests(placed.cluster, placed.local)
         self._proxied_domains = plan.domains
@@ -297,7 +299,7 @@ class Controller:
         self.names.follow(rules)
         return placed, rules
 
-    async def _close(self, endpoints: Sequence[RouterEndpoint]) -> None:
+    async def _block_new_containers(self, endpoints: Sequence[RouterEndpoint]) -> None:
         """Block new containers until the policies are loaded. Existing containers keep their connectivity."""
         self._error = f"policies are not loaded yet: {self.store.state.message}"
         if self.kernel.tables() != (None, None) or self.enforcer.loaded is not None:
@@ -306,7 +308,7 @@ class Controller:
         await self.enforcer.enforce(self._compiler.compile(self.store.cluster, LocalPods(other_addresses=here)))
         log.warning("policies are not loaded yet; new containers are blocked until they are")
 
-    async def _explain(self) -> None:
+    async def _log_denials(self) -> None:
         """Log denied packets with the policy that denied them; never returns."""
         while True:
             try:
@@ -314,16 +316,17 @@ class Controller:
                     self.logging_error = ""
                     while True:
                         for report in await reports.receive(opened):
-                            self._explain_one(report)
+                            self._log_denial(report)
             except EnvironmentFailure as exc:
                 if self.logging_error != str(exc):
                     log.warning("denied packets are counted but not logged", extra=fields(reason=exc))
                 self.logging_error = str(exc)
             await trio.sleep(NFLOG_RETRY_S)
 
-    def _explain_request(self, denied: DeniedRequest) -> None:
+    def _log_denied_request(self, denied: DeniedRequest) -> None:
         """Log a request that the HTTP proxy denied, and add it to the list of denials."""
-        source, destination = denied.source, denied.destination
+        source = denied.source
+        destination = denied.destination
         direction, policy = self.http.filtering(denied)
         self.denied_requests += 1
         self.denials.add(
@@ -345,7 +348,7 @@ class Controller:
                 ),
             )
 
-    def _explain_one(self, report: DeniedPacket) -> None:
+    def _log_denial(self, report: DeniedPacket) -> None:
         where = (report.protocol.lower(), str(report.destination_port))
         if where not in self.blocked and len(self.blocked) >= MAX_COUNTED_PORTS:
             where = (where[0], "other")

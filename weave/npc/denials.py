@@ -47,7 +47,7 @@ class DenialReport(TypedDict):
 class _Count:
     connections: int = 0
     source_port: int = 0
-    last: float = 0.0
+    last_seen_at: float = 0.0
 
 
 class Denials:
@@ -69,7 +69,8 @@ class Denials:
         count = self._counts.setdefault(attempt, _Count())
         if attempt.request or not count.connections or count.source_port != source_port:
             count.connections += 1
-        count.source_port, count.last = source_port, now
+        count.source_port = source_port
+        count.last_seen_at = now
         self._counts.move_to_end(attempt)
         if len(self._counts) > MAX_DENIALS:
             self._forget_oldest()
@@ -84,7 +85,7 @@ class Denials:
         return "other requests" if is_full and shown not in self._requests else shown
 
     def _forget(self, now: float) -> None:
-        while self._counts and now - next(iter(self._counts.values())).last > KEPT_S:
+        while self._counts and now - next(iter(self._counts.values())).last_seen_at > KEPT_S:
             self._forget_oldest()
 
     def _forget_oldest(self) -> None:
@@ -96,7 +97,11 @@ class Denials:
     def reports(self, now: float, since_s: float) -> Sequence[DenialReport]:
         """Return the denials of the last `since_s` seconds, and drop expired ones."""
         self._forget(now)
-        return [_report(attempt, count, now) for attempt, count in self._counts.items() if now - count.last <= since_s]
+        return [
+            _report(attempt, count, now)
+            for attempt, count in self._counts.items()
+            if now - count.last_seen_at <= since_s
+        ]
 
 
 def _report(attempt: DeniedAttempt, count: _Count, now: float) -> DenialReport:
@@ -108,7 +113,7 @@ def _report(attempt: DeniedAttempt, count: _Count, now: float) -> DenialReport:
         "policy": attempt.policy,
         "direction": "" if attempt.direction is None else attempt.direction.value,
         "connections": count.connections,
-        "seconds_ago": round(now - count.last, 1),
+        "seconds_ago": round(now - count.last_seen_at, 1),
     }
     if attempt.request:
         report["request"] = attempt.request

@@ -84,12 +84,12 @@ def read_hosts(value: object) -> MeshHosts:
         return MeshHosts(
             tuple(
                 MeshHost(
-                    str(item["peer"]),
-                    str(item["nickname"]),
-                    frozenset(ip_address(str(one)) for one in item["addresses"]),
-                    bool(item["local"]),
+                    str(entry["peer"]),
+                    str(entry["nickname"]),
+                    frozenset(ip_address(str(text)) for text in entry["addresses"]),
+                    bool(entry["local"]),
                 )
-                for item in value.get("hosts", ())
+                for entry in value.get("hosts", ())
             ),
             value.get("hosts_complete") is not False,
         )
@@ -111,13 +111,13 @@ def read_identity(value: object) -> ClusterIdentity:
     """
     try:
         assert isinstance(value, Mapping)
-        item = value.get("cluster")
+        entry = value.get("cluster")
         return (
             ClusterIdentity()
-            if item is None
+            if entry is None
             else ClusterIdentity(
-                str(item["name"]),
-                *(tuple(ip_network(str(one)) for one in item[key]) for key in ("ranges", "network_ranges")),
+                str(entry["name"]),
+                *(tuple(ip_network(str(text)) for text in entry[key]) for key in ("ranges", "network_ranges")),
             )
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
@@ -133,17 +133,18 @@ def read_joined(value: object) -> tuple[int | None, tuple[JoinedEndpoint, ...] |
     """
     try:
         assert isinstance(value, Mapping)
-        generation, listed = value.get("joined_generation"), value.get("joined_endpoints")
+        generation = value.get("joined_generation")
+        listed = value.get("joined_endpoints")
         return None if generation is None else int(generation), None if listed is None else tuple(
             JoinedEndpoint(
-                str(item["cluster"]),
-                tuple(ip_address(str(one)) for one in item["addresses"]),
-                {str(key): str(text) for key, text in item["labels"].items()},
-                bool(item["host"]),
-                read_pod_labels(item.get("kubernetes_labels")),
-                str(item.get("mac", "")),
+                str(entry["cluster"]),
+                tuple(ip_address(str(text)) for text in entry["addresses"]),
+                {str(key): str(text) for key, text in entry["labels"].items()},
+                bool(entry["host"]),
+                read_pod_labels(entry.get("kubernetes_labels")),
+                str(entry.get("mac", "")),
             )
-            for item in listed
+            for entry in listed
         )
     except (AssertionError, AttributeError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(
@@ -161,30 +162,30 @@ def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
         raise RemoteError(
             "the router's endpoint list has no generation number; run the same version of the router and weave-npc"
         )
-    return generation, [_read(item) for item in value["endpoints"]]
+    return generation, [_read(entry) for entry in value["endpoints"]]
 
 
-def _read(item: object) -> RouterEndpoint:
+def _read(entry: object) -> RouterEndpoint:
     try:
-        assert isinstance(item, Mapping)
-        labels = item["labels"]
+        assert isinstance(entry, Mapping)
+        labels = entry["labels"]
         assert isinstance(labels, Mapping)
         return RouterEndpoint(
-            str(item["mac"]),
-            str(item["container"]),
+            str(entry["mac"]),
+            str(entry["container"]),
             tuple(
                 sorted(
-                    (ip_interface(str(cidr)).ip for cidr in item["addresses"]),
+                    (ip_interface(str(cidr)).ip for cidr in entry["addresses"]),
                     key=lambda address: (address.version, int(address)),
                 )
             ),
-            bool(item["local"]),
-            str(item["nickname"]),
+            bool(entry["local"]),
+            str(entry["nickname"]),
             {str(key): str(text) for key, text in labels.items()},
-            str(item["peer"]),
-            tuple(sorted({str(ip_interface(str(cidr)).network) for cidr in item["addresses"]})),
-            item["interface"] != MAIN_INTERFACE and POD_NAME in labels,
-            str(item["interface"]),
+            str(entry["peer"]),
+            tuple(sorted({str(ip_interface(str(cidr)).network) for cidr in entry["addresses"]})),
+            entry["interface"] != MAIN_INTERFACE and POD_NAME in labels,
+            str(entry["interface"]),
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(
@@ -204,36 +205,36 @@ class EndpointStore:
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
     joined_endpoints: tuple[JoinedEndpoint, ...] = ()
     _current: dict[str, RouterEndpoint] = field(default_factory=dict)
-    _before: dict[str, RouterEndpoint] = field(default_factory=dict)
+    _retained: dict[str, RouterEndpoint] = field(default_factory=dict)
     """The remote endpoints from before the router's restart."""
-    _until: float = 0.0
+    _retained_until: float = 0.0
 
     def restarted(self, now: float) -> None:
         """Record a router restart: the known remote endpoints stay valid for `GRACE_S`, while the router resyncs."""
         remote = {mac: endpoint for mac, endpoint in self._current.items() if not endpoint.is_local}
-        self._before = {**(self._before if now < self._until else {}), **remote}
-        self._until = now + GRACE_S
+        self._retained = {**(self._retained if now < self._retained_until else {}), **remote}
+        self._retained_until = now + GRACE_S
 
     def apply(self, endpoints: Sequence[RouterEndpoint]) -> None:
         """Replace the stored endpoints with the router's current list."""
         self.is_synced = True
-        self._current = {endpoint.mac: self._same(endpoint) for endpoint in endpoints}
+        self._current = {endpoint.mac: self._interned(endpoint) for endpoint in endpoints}
 
     def deadline(self) -> float | None:
         """Return the expiry time of the remote endpoints kept from before a router restart; None if there are none."""
-        return self._until if self._before else None
+        return self._retained_until if self._retained else None
 
     def endpoints(self, now: float) -> list[RouterEndpoint]:
         """Return the router's endpoints, sorted by MAC.
 
         For `GRACE_S` after a router restart, the result includes remote endpoints that the router has not relearned.
         """
-        if now >= self._until:
-            self._before = {}
-        retained = {mac: endpoint for mac, endpoint in self._before.items() if mac not in self._current}
+        if now >= self._retained_until:
+            self._retained = {}
+        retained = {mac: endpoint for mac, endpoint in self._retained.items() if mac not in self._current}
         return [endpoint for _, endpoint in sorted({**retained, **self._current}.items())]
 
-    def _same(self, endpoint: RouterEndpoint) -> RouterEndpoint:
+    def _interned(self, endpoint: RouterEndpoint) -> RouterEndpoint:
         """Return the stored object that equals `endpoint`, or else `endpoint`.
 
         The policy compiler detects changes by object identity, so an unchanged endpoint must stay the same object.

@@ -20,14 +20,14 @@ from weave import logs
 from weave.errors import EnvironmentFailure, LocalError
 from weave.nft.hooks import OWN, STEERING, UNSTEERED
 from weave.nft.runner import remove, require_nft
-from weave.npc.controller import Controller
+from weave.npc.controller import PolicyController
 from weave.npc.http.host import delete_port
 from weave.npc.http.sidecar import wait_for_requests
 from weave.npc.kernel import nft
 from weave.npc.kernel.enforcer import EnforcerOptions
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.options import ControllerSettings, parse_options
-from weave.npc.placement import Mode
+from weave.npc.placement import PodSource
 from weave.npc.router_watch import report_policy_required
 from weave.npc.ruleset.nft_text import empty_text
 from weave.npc.source.directory import DirectorySource
@@ -78,8 +78,8 @@ async def _run(settings: ControllerSettings) -> None:
             "`systemctl restart weave-npc`, or stop that process first"
         )
     source, mode = make_source(settings)
-    with Kernel() as kernel:
-        controller = Controller(
+    with PolicyNetlink() as kernel:
+        controller = PolicyController(
             source,
             settings.socket,
             mode,
@@ -136,15 +136,15 @@ def is_running(path: Path) -> bool:
         return probe.connect_ex(str(path)) == 0
 
 
-def make_source(settings: ControllerSettings) -> tuple[Source, Mode]:
-    """Return the policy source, and the `Mode` that selects where pods are read from."""
+def make_source(settings: ControllerSettings) -> tuple[Source, PodSource]:
+    """Return the policy source, and the `PodSource` that selects where pods are read from."""
     if settings.policy_dir is not None:
-        return DirectorySource(settings.policy_dir), Mode.CONTAINERS
+        return DirectorySource(settings.policy_dir), PodSource.CONTAINERS
     from weave.kube.config import discover  # slow to import, and only needed with Kubernetes
     from weave.npc.source.kubernetes import KubernetesSource
 
     config = discover(os.environ, settings.kubeconfig)
-    return KubernetesSource(config, settings.node_name or os.uname().nodename), Mode.KUBERNETES
+    return KubernetesSource(config, settings.node_name or os.uname().nodename), PodSource.KUBERNETES
 
 
 def _stop(scope: trio.CancelScope, number: signal.Signals) -> None:

@@ -9,7 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
-from weave.npc.controller import Controller
+from weave.npc.controller import PolicyController
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -18,7 +18,7 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 class _ControllerCollector(Collector):
     """Collects the controller's counters on each scrape."""
 
-    controller: Controller
+    controller: PolicyController
     dropped: Mapping[str, int]
     """The kernel's drop counters, by name."""
     requests: Mapping[tuple[str, str], int]
@@ -26,7 +26,8 @@ class _ControllerCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the policy controller's metrics as Prometheus metric families."""
-        controller, done = self.controller, self.controller.enforcer.counts
+        controller = self.controller
+        done = self.controller.enforcer.counts
         blocked = CounterMetricFamily(
             "weavenpc_blocked_connections",
             "Denied packets that the kernel logged, at a bounded rate.",
@@ -81,15 +82,17 @@ class _ControllerCollector(Collector):
             value=sum(1 for _ in controller.store.problems()),
         )
         yield GaugeMetricFamily(
-            "weavenpc_compile_seconds", "Duration of the last compilation.", value=controller.times.compile_s
+            "weavenpc_compile_seconds", "Duration of the last compilation.", value=controller.timings.compile_s
         )
         yield GaugeMetricFamily(
-            "weavenpc_enforce_seconds", "Duration of the last kernel update.", value=controller.times.enforce_s
+            "weavenpc_enforce_seconds", "Duration of the last kernel update.", value=controller.timings.enforce_s
         )
 
 
 def exposition(
-    controller: Controller, dropped: Mapping[str, int], requests: Mapping[tuple[str, str], int] = MappingProxyType({})
+    controller: PolicyController,
+    dropped: Mapping[str, int],
+    requests: Mapping[tuple[str, str], int] = MappingProxyType({}),
 ) -> str:
     """Return all metrics as text."""
     registry = CollectorRegistry(auto_describe=False)

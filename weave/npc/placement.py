@@ -12,8 +12,8 @@ A local pod's traffic is blocked until the source has reported the pod and its n
 labels, policies that select namespaces would not apply to the pod. The API server keeps a namespace until all its pods
 are removed. A container whose labels the router has lost could be any pod, so it is blocked if any policy exists.
 
-Without a source of pods (`Mode.CONTAINERS`), every container of every host counts as a pod. A Pod manifest then only
-adds named ports and a service account to its container.
+Without a source of pods (`PodSource.CONTAINERS`), every container of every host counts as a pod. A Pod manifest then
+only adds named ports and a service account to its container.
 
 Every host of the mesh is a node. A host adds its addresses to the Node object of the same name, if there is one.
 """
@@ -39,7 +39,7 @@ _Home = tuple[Key, str, str]
 """A container's identity: (container name, router nickname, router peer name)."""
 
 
-class Mode(Enum):
+class PodSource(Enum):
     """Selects where pods are read from: the policy source, or the router's list of containers."""
 
     KUBERNETES = "kubernetes"
@@ -47,7 +47,7 @@ class Mode(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Placed:
+class CompilerInput:
     """The input of the ruleset compiler: all policies and pods, with the IPs that the router has assigned."""
 
     cluster: ClusterSnapshot
@@ -63,8 +63,8 @@ class Placement:
     Unchanged pods keep their object identity.
     """
 
-    mode: Mode
-    _made: dict[Key, Pod] = field(default_factory=dict)
+    mode: PodSource
+    _pods: dict[Key, Pod] = field(default_factory=dict)
     _implied: dict[str, Namespace] = field(default_factory=dict)
     """The namespaces that have no manifest."""
     _namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
@@ -75,16 +75,16 @@ class Placement:
 
     def place(
         self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()
-    ) -> Placed:
+    ) -> CompilerInput:
         """Add the router's pod and node IPs to the cluster; return that cluster and the pods of this host."""
-        placed = (self._kubernetes if self.mode is Mode.KUBERNETES else self._containers)(cluster, endpoints)
+        placed = (self._kubernetes if self.mode is PodSource.KUBERNETES else self._containers)(cluster, endpoints)
         if (cluster.nodes, endpoints, hosts) != self._node_inputs:
             self._node_inputs = (cluster.nodes, endpoints, hosts)
             self._nodes = _merge_hosts(cluster.nodes, _with_bridges(hosts, endpoints), self._nodes[0])
         nodes, own = self._nodes
         return replace(placed, cluster=replace(placed.cluster, nodes=nodes), local=replace(placed.local, node=own))
 
-    def _kubernetes(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> Placed:
+    def _kubernetes(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> CompilerInput:
         here: dict[Key, set[IPAddress]] = {}
         secondary: dict[Key, set[IPAddress]] = {}
         others: set[IPAddress] = set()
@@ -96,27 +96,25 @@ class Placement:
                 addresses.update(endpoint.addresses)
             elif endpoint.is_secondary and (pod := endpoint.pod) is not None and pod in cluster.pods:
                 secondary.setdefault(pod, set()).update(endpoint.addresses)
-        known = {
-            key: found for key, found in here.items() if key in cluster.pods and key.namespace in cluster.namespaces
-        }
+        known = {key: ips for key, ips in here.items() if key in cluster.pods and key.namespace in cluster.namespaces}
         made = {
-            key: self._keep(key, _located(cluster.pods[key], found, endpoints))
-            for key, found in known.items()
+            key: self._keep(key, _located(cluster.pods[key], ips, endpoints))
+            for key, ips in known.items()
             if not cluster.pods[key].host_network
         }
         remote = {
-            key: self._keep(key, replace(cluster.pods[key], addresses=_ordered({*cluster.pods[key].addresses, *found})))
-            for key, found in secondary.items()
+            key: self._keep(key, replace(cluster.pods[key], addresses=_ordered({*cluster.pods[key].addresses, *ips})))
+            for key, ips in secondary.items()
             if key not in known
         }
-        self._made = {**remote, **made}
+        self._pods = {**remote, **made}
         local = {key: _ordered(known[key]) for key in made}
-        pods = {**cluster.pods, **self._made} if self._made else cluster.pods
-        return Placed(
+        pods = {**cluster.pods, **self._pods} if self._pods else cluster.pods
+        return CompilerInput(
             replace(cluster, pods=pods), LocalPods(local, frozenset(others)), frozenset(here.keys() - known.keys())
         )
 
-    def _containers(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> Placed:
+    def _containers(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> CompilerInput:
         groups: dict[_Home, list[RouterEndpoint]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
@@ -128,10 +126,10 @@ class Placement:
         made = {
             key: self._keep(key, _container(key, group, cluster.pods.get(group[0].key))) for key, group in named.items()
         }
-        self._made = made
+        self._pods = made
         local = {key: made[key].addresses for key, group in named.items() if group[0].is_local}
         everything = replace(cluster, pods=made, namespaces=self._all_namespaces(cluster, made))
-        return Placed(everything, LocalPods(local, frozenset(others)))
+        return CompilerInput(everything, LocalPods(local, frozenset(others)))
 
     def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[Key, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
@@ -142,7 +140,7 @@ class Placement:
         return self._namespaces[1]
 
     def _keep(self, key: Key, pod: Pod) -> Pod:
-        known = self._made.get(key)
+        known = self._pods.get(key)
         return known if known is not None and known == pod else pod
 
 
@@ -152,28 +150,29 @@ def _with_bridges(hosts: Sequence[MeshHost], endpoints: Sequence[RouterEndpoint]
     An IP that belongs to a container is dropped from every host's addresses, because the bridge IP of a removed host
     may have been reallocated to a container.
     """
-    found = {host.peer: host for host in hosts}
+    by_peer = {host.peer: host for host in hosts}
     used: set[IPAddress] = set()
     for endpoint in endpoints:
         if endpoint.is_host:
-            known = found.get(endpoint.peer) or MeshHost(endpoint.peer, endpoint.host, frozenset(), endpoint.is_local)
-            found[endpoint.peer] = replace(known, addresses=known.addresses.union(endpoint.addresses))
+            known = by_peer.get(endpoint.peer) or MeshHost(endpoint.peer, endpoint.host, frozenset(), endpoint.is_local)
+            by_peer[endpoint.peer] = replace(known, addresses=known.addresses.union(endpoint.addresses))
         else:
             used.update(endpoint.addresses)
-    return [replace(host, addresses=host.addresses - used) for host in found.values()]
+    return [replace(host, addresses=host.addresses - used) for host in by_peer.values()]
 
 
 def _merge_hosts(
     objects: Mapping[str, Node], hosts: Sequence[MeshHost], previous: Mapping[str, Node]
 ) -> tuple[Mapping[str, Node], str]:
     """Return all nodes and the local node's name. Unchanged `Node` objects are reused from `previous`."""
-    nodes, own = dict(objects), ""
+    nodes = dict(objects)
+    own = ""
     taken: set[str] = set()
     for host in sorted(hosts, key=lambda host: (not host.is_local, host.peer)):
-        name = _fitted(host.nickname or host.peer)
+        name = _valid_pod_name(host.nickname or host.peer)
         node = objects.get(name) or Node(name, {}, ())
         if name in taken:  # nicknames need not be unique
-            node = Node(_fitted(f"{name}@{host.peer}"), node.labels, ())
+            node = Node(_valid_pod_name(f"{name}@{host.peer}"), node.labels, ())
         taken.add(node.name)
         node = replace(node, mesh_addresses=_ordered(host.addresses.difference(node.addresses)))
         nodes[node.name] = previous[node.name] if previous.get(node.name) == node else node
@@ -181,13 +180,13 @@ def _merge_hosts(
     return nodes, own
 
 
-def _located(pod: Pod, here: Set[IPAddress], endpoints: Sequence[RouterEndpoint]) -> Pod:
+def _located(pod: Pod, local_addresses: Set[IPAddress], endpoints: Sequence[RouterEndpoint]) -> Pod:
     """Return the pod with its IPs on the local bridge, plus the IPs in its manifest that no other interface uses."""
-    elsewhere = {*pod.addresses} - here
+    elsewhere = {*pod.addresses} - local_addresses
     if elsewhere:  # rare: the pod has moved, or got a new sandbox
         key = Key(pod.namespace, pod.name)
         elsewhere -= {address for endpoint in endpoints if endpoint.pod != key for address in endpoint.addresses}
-    return replace(pod, addresses=_ordered(here | elsewhere))
+    return replace(pod, addresses=_ordered(local_addresses | elsewhere))
 
 
 def _disambiguate(groups: Mapping[_Home, Sequence[RouterEndpoint]]) -> dict[Key, Sequence[RouterEndpoint]]:
@@ -200,14 +199,14 @@ def _disambiguate(groups: Mapping[_Home, Sequence[RouterEndpoint]]) -> dict[Key,
     named: dict[Key, Sequence[RouterEndpoint]] = {}
     for (key, host, peer), group in groups.items():
         name = key.name or NAMELESS
-        name = _fitted(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
+        name = _valid_pod_name(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
         while Key(key.namespace, name) in named:  # two hosts have the same nickname, or a container has such a name
-            name = _fitted(f"{name}@{peer}")
+            name = _valid_pod_name(f"{name}@{peer}")
         named[Key(key.namespace, name)] = group
     return named
 
 
-def _fitted(name: str) -> str:
+def _valid_pod_name(name: str) -> str:
     """Shorten a container name so that it is a valid Kubernetes pod name.
 
     Routers allow 255 characters for the names of containers and of hosts. The end of a longer name is replaced by a
@@ -225,7 +224,7 @@ def _container(key: Key, group: Sequence[RouterEndpoint], manifest: Pod | None) 
         labels[SERVICE_ACCOUNT_LABEL] = manifest.labels[SERVICE_ACCOUNT_LABEL]
     addresses = _ordered({address for endpoint in group for address in endpoint.addresses})
     ports = () if manifest is None else manifest.ports
-    return Pod(key.namespace, key.name, labels, addresses, ports, _fitted(group[0].host))
+    return Pod(key.namespace, key.name, labels, addresses, ports, _valid_pod_name(group[0].host))
 
 
 def _ordered(addresses: Set[IPAddress]) -> tuple[IPAddress, ...]:

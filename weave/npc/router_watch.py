@@ -33,7 +33,7 @@ class RouterWatch:
 
     socket: Path
     endpoint_store: EndpointStore
-    changed: Callable[[], None]
+    on_changed: Callable[[], None]
     error: str = "the router has not been queried yet"
     """The last error; empty while the router responds."""
     has_dns: bool = True
@@ -61,22 +61,24 @@ class RouterWatch:
     def _update(self, response: object) -> None:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
         generation, endpoints = read_endpoints(response)
-        hosts, identity = read_hosts(response), read_identity(response)
+        hosts = read_hosts(response)
+        identity = read_identity(response)
         joined_generation, joined = read_joined(response)
         if self.error:
             self.error = ""
             self.endpoint_store.restarted(trio.current_time())
             log.info("connected to the router; watching its container interfaces", extra=fields(count=len(endpoints)))
         if joined_generation != self._joined_generation or self._generation is None:
-            self._joined_generation, self.endpoint_store.joined_endpoints = joined_generation, joined or ()
-            self.changed()
+            self._joined_generation = joined_generation
+            self.endpoint_store.joined_endpoints = joined or ()
+            self.on_changed()
         if generation != self._generation:
             self._generation = generation
             self.endpoint_store.apply(endpoints)
             self.endpoint_store.hosts = hosts
             self.endpoint_store.identity = identity
             self.endpoint_store.is_complete = read_is_complete(response)
-            self.changed()
+            self.on_changed()
 
     def _disconnected(self, reason: str) -> None:
         self._generation = None

@@ -29,7 +29,7 @@ from weave.defaults import MAX_PORT
 from weave.errors import EnvironmentFailure
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import counters
-from weave.npc.controller import Controller
+from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
 from weave.npc.explain.unmatched import ineffective_peers, unmatched
 from weave.npc.metrics import CONTENT_TYPE, exposition
@@ -57,7 +57,7 @@ VERDICTS = ("allowed", "refused")
 
 
 async def serve_unix(
-    controller: Controller, path: Path, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    controller: PolicyController, path: Path, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Serve all HTTP endpoints on a unix socket until cancelled."""
     with listen_unix(path) as listener:
@@ -74,7 +74,7 @@ async def serve_unix(
 
 
 async def serve_tcp(
-    controller: Controller, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED
+    controller: PolicyController, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Serve metrics and readiness over TCP until cancelled.
 
@@ -113,7 +113,7 @@ async def _serve(app: ASGIApp, listener: trio.SocketListener, started: Callable[
         started()
 
 
-def _private(controller: Controller) -> Starlette:
+def _private(controller: PolicyController) -> Starlette:
     async def denials(request: Request) -> Response:
         counts = await controller.http.counts()
         return _json_response(partial(_denials, controller, counts), request)
@@ -131,10 +131,10 @@ def _private(controller: Controller) -> Starlette:
     )
 
 
-def _public(controller: Controller) -> Starlette:
+def _public(controller: PolicyController) -> Starlette:
     async def metrics(_: Request) -> Response:
-        found = exposition(controller, await _dropped(), await controller.http.counts())
-        return PlainTextResponse(found, media_type=CONTENT_TYPE)
+        text = exposition(controller, await _dropped(), await controller.http.counts())
+        return PlainTextResponse(text, media_type=CONTENT_TYPE)
 
     async def ready(_: Request) -> Response:
         return PlainTextResponse(f"{controller.error or 'policy is enforced'}\n", 200 if controller.is_ready else 503)
@@ -171,8 +171,10 @@ async def _dropped() -> Mapping[str, int]:
         return {}
 
 
-def _status(controller: Controller, _: Request) -> object:
-    rules, placed, done = controller.enforcer.loaded, controller.placed, controller.enforcer.counts
+def _status(controller: PolicyController, _: Request) -> object:
+    rules = controller.enforcer.loaded
+    placed = controller.placed
+    done = controller.enforcer.counts
     cluster = ClusterSnapshot() if placed is None else placed.cluster
     return {
         "ready": controller.is_ready,
@@ -224,18 +226,18 @@ def _status(controller: Controller, _: Request) -> object:
             "running": rules is not None and rules.steering is not None,
             "trouble": controller.http.problem,
         },
-        "times": {"compile_s": controller.times.compile_s, "enforce_s": controller.times.enforce_s},
+        "times": {"compile_s": controller.timings.compile_s, "enforce_s": controller.timings.enforce_s},
     }
 
 
-def _state(controller: Controller, _: Request) -> object:
+def _state(controller: PolicyController, _: Request) -> object:
     cluster = controller.store.cluster if controller.placed is None else controller.placed.cluster
     return {
         "synced": controller.store.synced,
         "manifests": [*_manifests(cluster), *controller.store.originals.values()],
         "services": list(_service_manifests(cluster)),
         **_joined_clusters(cluster),
-        "domains": {name: sorted(map(str, found)) for name, found in cluster.domains.items()},
+        "domains": {name: sorted(map(str, addresses)) for name, addresses in cluster.domains.items()},
     }
 
 
@@ -252,13 +254,13 @@ def _joined_clusters(cluster: ClusterSnapshot) -> Mapping[str, object]:
         },
         "joined_endpoints": [
             {
-                "cluster": one.cluster,
-                "addresses": list(map(str, one.addresses)),
-                "labels": dict(one.labels),
-                "host": one.is_host,
-                "kubernetes_labels": one.kubernetes_labels.value,
+                "cluster": endpoint.cluster,
+                "addresses": list(map(str, endpoint.addresses)),
+                "labels": dict(endpoint.labels),
+                "host": endpoint.is_host,
+                "kubernetes_labels": endpoint.kubernetes_labels.value,
             }
-            for one in cluster.joined_endpoints
+            for endpoint in cluster.joined_endpoints
         ],
     }
 
@@ -318,12 +320,16 @@ def _service_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
                 ],
             },
         }
-    for one in cluster.endpoint_slices.values():
+    for endpoint_slice in cluster.endpoint_slices.values():
         yield {
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
-            "metadata": {"namespace": one.namespace, "name": one.name, "labels": {SERVICE_NAME_LABEL: one.service}},
-            "endpoints": [{"addresses": list(map(str, one.addresses))}],
+            "metadata": {
+                "namespace": endpoint_slice.namespace,
+                "name": endpoint_slice.name,
+                "labels": {SERVICE_NAME_LABEL: endpoint_slice.service},
+            },
+            "endpoints": [{"addresses": list(map(str, endpoint_slice.addresses))}],
         }
 
 
@@ -335,7 +341,7 @@ def _manifest(value: Namespace | Node | Pod, parts: Mapping[str, object]) -> obj
     return {"apiVersion": "v1", "kind": type(value).__name__, "metadata": meta, **parts}
 
 
-def _denials(controller: Controller, counts: Mapping[tuple[str, str], int], request: Request) -> object:
+def _denials(controller: PolicyController, counts: Mapping[tuple[str, str], int], request: Request) -> object:
     """Return the recently denied connections, and the HTTP request counts by policy."""
     since_s = float(request.query_params.get("since", KEPT_S))
     return {
@@ -347,7 +353,7 @@ def _denials(controller: Controller, counts: Mapping[tuple[str, str], int], requ
     }
 
 
-def _unmatched(controller: Controller, request: Request) -> object:
+def _unmatched(controller: PolicyController, request: Request) -> object:
     """Return the policy selectors that match no pod or node.
 
     The query parameter `near` lists pod IPs. If it is given, NetworkPolicies are checked only in those pods'
@@ -357,11 +363,14 @@ def _unmatched(controller: Controller, request: Request) -> object:
     near = set(map(ip_address, filter(None, request.query_params.get("near", "").split(","))))
     namespaces = {pod.namespace for pod in cluster.pods.values() if near & set(pod.addresses)} if near else None
     return {
-        "unmatched": [{"policy": found.policy, "selector": found.selector} for found in unmatched(cluster, namespaces)]
+        "unmatched": [
+            {"policy": unmatched_selector.policy, "selector": unmatched_selector.selector}
+            for unmatched_selector in unmatched(cluster, namespaces)
+        ]
     }
 
 
-def _selecting(controller: Controller, request: Request) -> object:
+def _selecting(controller: PolicyController, request: Request) -> object:
     """Return the policies that select the pod whose IP is `?address=`, by direction and in evaluation order."""
     policies = Policies(ClusterSnapshot() if controller.placed is None else controller.placed.cluster)
     pod = policies.endpoint(ip_address(request.query_params.get("address", ""))).pod
@@ -380,11 +389,12 @@ def _selecting(controller: Controller, request: Request) -> object:
     }
 
 
-def _kernel(controller: Controller, request: Request) -> object:
+def _kernel(controller: PolicyController, request: Request) -> object:
     """Return the verdict of the loaded rules for a packet, separately for each direction."""
     query = request.query_params
     rules = controller.enforcer.loaded
-    source, destination = ip_address(query.get("src", "")), ip_address(query.get("dst", ""))
+    source = ip_address(query.get("src", ""))
+    destination = ip_address(query.get("dst", ""))
     if source.version != destination.version:
         raise ValueError("src and dst must be of the same IP family")
     port = int(query.get("port") or 0)

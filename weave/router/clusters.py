@@ -127,7 +127,8 @@ def _live_tunnels(router: Controllers) -> set[PeerName]:
 def _dead_links(router: Controllers) -> set[PeerName]:
     """Return the peers that have no link, or whose sleeve tunnel is not established after its start-up period."""
     answering = {name for name, status in router.sleeve.statuses.items() if status.established}
-    links, starting = router.link_manager.links, router.link_manager.starting()
+    links = router.link_manager.links
+    starting = router.link_manager.starting()
     return {
         link.peer
         for link in links
@@ -152,7 +153,8 @@ def _controller(
         watch.advance()
         services.endpoints_changed()
 
-    settings, links = router.settings, router.link_manager
+    settings = router.settings
+    links = router.link_manager
     assert settings.cluster is not None
     assert router.inter_cluster is not None
     controller = Clusters(

@@ -72,7 +72,7 @@ def _other_components(router: RouterFeatures) -> list[Component]:
         *router.clusters.components,
         router.link_manager.component,
         *router.clusters.cleanup_components,
-        Component(name="proof of plain VXLAN", tasks=(router.prover.run,), features={PROVES: True}),
+        Component(name="proof of plain VXLAN", tasks=(router.prober.run,), features={PROVES: True}),
         router.direct_component,
         router.multicast.component,
         router.sleeve_component,

@@ -80,7 +80,8 @@ class RouterControl:
 
         Fail if the network's password cannot be written to a password file.
         """
-        mesh, token = self.components.mesh, make_token(secrets.token_bytes(TOKEN_BYTES))
+        mesh = self.components.mesh
+        token = make_token(secrets.token_bytes(TOKEN_BYTES))
         mesh.join_settings.first()
         mesh.invitations.open(token, trio.current_time())
         return invitation(self.components.settings, mesh.core.peers(), token)
@@ -92,7 +93,7 @@ class RouterControl:
         owners = {owner.peer: owner.nickname for owner in view}
         known = {name: nick for name, nick in self.components.hosts.nicknames().items() if name in owners}
         known |= self.components.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
-        found = sorted(
+        matches = sorted(
             {
                 *(
                     name
@@ -102,14 +103,16 @@ class RouterControl:
                 *(name for name in owners if name == peer),
             }
         )
-        if not found:
+        if not matches:
             raise NotFound(f"there is no peer {peer}; `weave status peers` and `weave status ipam` list them")
-        dead = [name for name in found if name in {owner.peer for owner in view if not owner.reachable}]
+        dead = [name for name in matches if name in {owner.peer for owner in view if not owner.reachable}]
         if len(dead) == 1:
-            found = dead  # a host that was reinstalled has its old nickname and a new peer name
-        if len(found) > 1:
-            raise Conflict(f"{len(found)} peers are called {peer}: {', '.join(found)}; specify one of these peer names")
-        return await ipam.takeover(found[0])
+            matches = dead  # a host that was reinstalled has its old nickname and a new peer name
+        if len(matches) > 1:
+            raise Conflict(
+                f"{len(matches)} peers are called {peer}: {', '.join(matches)}; specify one of these peer names"
+            )
+        return await ipam.takeover(matches[0])
 
     async def hand_over(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
@@ -128,10 +131,10 @@ class RouterControl:
 
     # -- containers, their addresses and names --------------------------------------------------------------------
 
-    async def release(self, ident: str, address: IPAddress | None) -> None:
-        """Release one or all IPs allocated to `ident`. The host's own IPs must be released with `weave hide`."""
-        self.components.address_manager.refuse_reserved(ident)
-        await self.components.address_manager.release(ident, address)
+    async def release(self, owner_id: str, address: IPAddress | None) -> None:
+        """Release one or all IPs allocated to `owner_id`. The host's own IPs must be released with `weave hide`."""
+        self.components.address_manager.refuse_reserved(owner_id)
+        await self.components.address_manager.release(owner_id, address)
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         """Attach a container to the network."""
@@ -194,13 +197,13 @@ class RouterControl:
         """Return the address of the DNS server, which is an address of the bridge."""
         bridge = await self.components.address_manager.bridge_address()
         addresses = (address.ip for address in self.components.datapath.bridge_addresses())
-        found = next(addresses, None) if bridge is None else bridge.ip
-        if found is None:
+        address = next(addresses, None) if bridge is None else bridge.ip
+        if address is None:
             raise NotReady(
                 "the bridge has no address, and this router allocates none (--ipalloc-range none); "
                 "assign one with `weave expose ADDRESS`"
             )
-        return found
+        return address
 
     async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove all DNS records that match every given argument."""

@@ -54,7 +54,7 @@ from weave.ipam import Allocators
 from weave.ipam.bootstrap.modes import Rejoin
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
-from weave.mesh.effects import CloneSeen, Foreign, IncarnationBumped, LocalEvent, Resumed
+from weave.mesh.effects import CloneSeen, ForeignEntries, IncarnationBumped, LocalEvent, Resumed
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import KeyVerifier
@@ -105,7 +105,7 @@ def sleeve_config(settings: Settings, state: SelfState, datapath: Datapath, psks
         port=settings.port,
         most=datapath.largest_payload,
         keys=Keys(state.identity.static_private, tuple(sleeve_psk(psk) for psk in psks)),
-        is_apart=settings.sleeve_apart,
+        is_apart=settings.standalone_sleeve,
     )
 
 
@@ -141,7 +141,7 @@ def mesh_core(
         )
     addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
     return MeshCore(
-        me=LocalPeer(
+        local_peer=LocalPeer(
             name=public.name,
             identity=public.encode(),
             nickname=settings.nickname,
@@ -192,14 +192,14 @@ class Controllers:
         datapath: Datapath,
         psks: tuple[bytes, ...],
         secure: "SecureLinks | None",
-        prover: VxlanProber,
+        prober: VxlanProber,
     ) -> None:
         self.settings = settings
         self.me = me = state.identity.public.name
         self.uid = uid = secrets.randbits(UID_BITS)
         self.targets = [*settings.peers, *state.targets]
         self.disk = store = Disk(store)
-        self.datapath, self.secure, self.prover = datapath, secure, prover
+        self.datapath, self.secure, self.prober = datapath, secure, prober
         self.persister = Persister(store)
         self.registry = ComponentRegistry()
         self.revocation_gate = _revocation_gate(me, settings.passwords, psks)
@@ -262,7 +262,7 @@ class Controllers:
             self.sleeve,
             ability(settings),
             self.multicast,
-            prover,
+            prober,
             secure,
             self._direct_paths(),
         )
@@ -275,7 +275,7 @@ class Controllers:
             store=store,
             mesh=self.mesh,
             record_store=self.record_store,
-            me=me,
+            local_peer=me,
             removed=RemovedNames(settings.socket),
             is_restored=state.is_copied,
         )
@@ -318,7 +318,7 @@ class Controllers:
             is_outdated = state.is_copied or (state.is_new and settings.cluster is not None)
             self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_set())
         self.leases = Leases(store, self.address_manager)
-        self.range_watch = RangeWatch(datapath, ranges, self.address_manager.held)
+        self.range_watch = RangeWatch(datapath, ranges, self.address_manager.allocated_addresses)
         self.spool = Spool(settings.socket.parent / spool.DIRECTORY)
         self._masquerade_exemptions = Reconciler(
             "masquerade",
@@ -378,7 +378,7 @@ class Controllers:
 
     def _used_addresses(self) -> frozenset[IPInterface]:
         """Return the addresses in use on this host and on reachable hosts."""
-        held = {ip_interface(address) for address in self.address_manager.held()}
+        held = {ip_interface(address) for address in self.address_manager.allocated_addresses()}
         return frozenset(held.union(*(endpoint.addresses for endpoint in self.link_manager.reachable_endpoints())))
 
     def start_mesh(self) -> None:
@@ -470,7 +470,7 @@ class Controllers:
             self.exposure.on_addresses.subscribe(self.name_servers.set_bridge_addresses)
         self.link_manager.on_links.subscribe(self.peers_changed)
         self.multicast.on_changed.subscribe(self.link_manager.peers_changed)
-        self.prover.on_changed.subscribe(self.link_manager.peers_changed)
+        self.prober.on_changed.subscribe(self.link_manager.peers_changed)
         self.sleeve.on_change.subscribe(self.link_manager.peers_changed)
         if self.link_manager.direct is not None:
             self.link_manager.direct.links.on_changed.subscribe(self.endpoint_watch.advance)
@@ -509,7 +509,7 @@ class Controllers:
         if self.ipam is None:
             return
         match event:
-            case Foreign(channel, changes):
+            case ForeignEntries(channel, changes):
                 self.ipam.outdated(addresses_in(changes) if channel == endpoints.CHANNEL else [])
             case Resumed():
                 self.ipam.resync()

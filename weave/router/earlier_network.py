@@ -14,7 +14,7 @@ from weave.install.layout import ENVIRONMENT, STARTED, STATE
 from weave.logs import fields
 from weave.net.bridge import devices
 from weave.netlink.connection import Netlink
-from weave.router.state import read_note
+from weave.router.state import read_start_marker
 
 log = logging.getLogger("weave.router")
 
@@ -29,7 +29,7 @@ def find_evidence(settings: Settings) -> str:
     with Netlink() as netlink:
         if devices.find_device(netlink, settings.bridge) is not None:
             return f"the bridge {settings.bridge}"
-    if read_note(settings.database) is not None:
+    if read_start_marker(settings.database) is not None:
         return f"the start marker in {settings.state_dir}"
     return str(STARTED) if _is_installed(settings.state_dir) and STARTED.exists() else ""
 

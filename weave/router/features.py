@@ -68,9 +68,9 @@ class RouterFeatures(Controllers):
         datapath: Datapath,
         psks: tuple[bytes, ...],
         secure: "SecureLinks | None",
-        prover: VxlanProber,
+        prober: VxlanProber,
     ) -> None:
-        super().__init__(settings, state, store, datapath, psks, secure, prover)
+        super().__init__(settings, state, store, datapath, psks, secure, prober)
         self.mirrored_disk = MirroredStore(self.disk, settings.socket, is_outdated=state.is_copied or state.is_new)
         self.networks = Networks(self.mirrored_disk, self.mesh, self.me)
         self.isolation = NetworkIsolation(
@@ -117,7 +117,7 @@ class RouterFeatures(Controllers):
             remote_endpoints=self.link_manager.endpoints,
             vips=self.vips.controller,
         )
-        self.address_manager.reserve_ident(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
+        self.address_manager.reserve_owner_id(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
         self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
         self.clusters = JoinedClusters(self, state, self.networks, self.services, self.pods)
         self.bgp = self._bgp_speaker() if settings.bgp else None
@@ -190,7 +190,7 @@ class RouterFeatures(Controllers):
         Keep nothing if a link uses a sleeve (the userspace tunnel) that stops with the router's pod, because the
         backends on that peer would be unreachable.
         """
-        loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not self.settings.sleeve_apart
+        loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not self.settings.standalone_sleeve
         if loses_sleeve and any(link.mode == MODE_SLEEVE for link in self.link_manager.links):
             return
         self.vips.prepare_stop(is_restart=is_restart)

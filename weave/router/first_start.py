@@ -35,25 +35,26 @@ Found = Mapping[str, frozenset[IPAddress]]
 async def prepare(
     settings: Settings,
     store: Store,
-    own: Mapping[IPAddress, str],
+    local_addresses: Mapping[IPAddress, str],
     routes_into: Callable[[IPNetwork], Sequence[ForeignRoute]],
     earlier_network: str = "",
 ) -> Settings:
     """Validate the IPAM range at a host's first start; return the settings with the initial IPAM host count.
 
     Raise `LocalError` if the range contains an IP of this host or of a configured peer, or if the range is the default
-    and this host has a route into it. `own` maps this host's IPs to their devices. If this host has already joined a
-    network, return the settings unchanged. `earlier_network` is the evidence that this host has lost its state file.
+    and this host has a route into it. `local_addresses` maps this host's IPs to their devices. If this host has already
+    joined a network, return the settings unchanged. `earlier_network` is the evidence that this host has lost its state
+    file.
     """
     for range_ in settings.ipalloc_range:
         _, _, division, _ = table_names(range_.version)
         if await store.read(division):
             return settings
-    if not settings.range_is_chosen:
+    if not settings.is_explicit_range:
         refuse_routed(settings.ipalloc_range, routes_into)
-    found = await _resolve(settings.peers, settings.port)
-    refuse_taken(settings.ipalloc_range, own, found)
-    settings = count_hosts(settings, own, found)
+    resolved = await _resolve(settings.peers, settings.port)
+    refuse_taken(settings.ipalloc_range, local_addresses, resolved)
+    settings = count_hosts(settings, local_addresses, resolved)
     if earlier_network and settings.counts_peers and settings.ipalloc_init == Consensus(1):
         return replace(settings, ipalloc_init=Rejoin(earlier_network))
     return settings
@@ -73,14 +74,14 @@ def refuse_routed(ranges: Sequence[IPNetwork], routes_into: Callable[[IPNetwork]
             )
 
 
-def refuse_taken(ranges: Sequence[IPNetwork], own: Mapping[IPAddress, str], found: Found) -> None:
+def refuse_taken(ranges: Sequence[IPNetwork], local_addresses: Mapping[IPAddress, str], resolved: Found) -> None:
     """Raise `LocalError` if the IPAM range contains an IP address of this host or of a configured peer."""
-    hosts = {address: f"an address of this host ({device})" for address, device in own.items()}
+    hosts = {address: f"an address of this host ({device})" for address, device in local_addresses.items()}
     hosts |= {
         address: f"the address of the peer {target}"
-        for target, addresses in found.items()
+        for target, addresses in resolved.items()
         for address in addresses
-        if address not in own
+        if address not in local_addresses
     }
     for range_ in ranges:
         for address, owner in hosts.items():
@@ -91,13 +92,13 @@ def refuse_taken(ranges: Sequence[IPNetwork], own: Mapping[IPAddress, str], foun
                 )
 
 
-def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, str]) -> None:
+def refuse_network_range(networks: Sequence[IPNetwork], local_addresses: Mapping[IPAddress, str]) -> None:
     """Raise `LocalError` if `--network-range` contains an IP address of this host.
 
     Masquerading, egress rules and VIPs treat every address in that range as a container.
     """
     for network in networks:
-        for address, device in own.items():
+        for address, device in local_addresses.items():
             if address in network:
                 raise LocalError(
                     f"--network-range {network} contains {address}, an address of this host ({device}); "
@@ -105,31 +106,33 @@ def refuse_network_range(networks: Sequence[IPNetwork], own: Mapping[IPAddress, 
                 )
 
 
-def count_hosts(settings: Settings, own: Mapping[IPAddress, str], found: Found) -> Settings:
+def count_hosts(settings: Settings, local_addresses: Mapping[IPAddress, str], resolved: Found) -> Settings:
     """Set the host count of the initial IPAM consensus, unless the user set it: configured peers plus this host."""
     if not settings.counts_peers:
         return settings
-    other_targets = [target for target in settings.peers if not _is_self(target, settings.port, own, found)]
+    other_targets = [
+        target for target in settings.peers if not _is_self(target, settings.port, local_addresses, resolved)
+    ]
     return replace(settings, ipalloc_init=Consensus(len(other_targets) + 1))
 
 
-def _is_self(target: str, port: int, own: Iterable[IPAddress], found: Found) -> bool:
+def _is_self(target: str, port: int, local_addresses: Iterable[IPAddress], resolved: Found) -> bool:
     """Return whether a configured peer address (host and port) is this router's own address."""
-    addresses = found.get(target, frozenset())
-    return bool(addresses) and addresses <= frozenset(own) and split_key(dial_key(target, port))[1] == port
+    addresses = resolved.get(target, frozenset())
+    return bool(addresses) and addresses <= frozenset(local_addresses) and split_key(dial_key(target, port))[1] == port
 
 
 async def _resolve(targets: Sequence[str], port: int) -> Found:
-    found: dict[str, frozenset[IPAddress]] = {}
+    resolved: dict[str, frozenset[IPAddress]] = {}
 
     async def look_up(target: str) -> None:
         host, _ = split_key(dial_key(target, port))
         with suppress(OSError, UnicodeError):  # the mesh resolves it again, and reports what is wrong with it
             answers = await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_STREAM)
-            found[target] = frozenset(ip_address(str(answer[4][0]).partition("%")[0]) for answer in answers)
+            resolved[target] = frozenset(ip_address(str(answer[4][0]).partition("%")[0]) for answer in answers)
 
     with trio.move_on_after(RESOLVE_S):
         async with trio.open_nursery() as nursery:
             for target in targets:
                 nursery.start_soon(look_up, target)
-    return dict(sorted(found.items()))
+    return dict(sorted(resolved.items()))

@@ -18,10 +18,10 @@ IPAM_CHANNEL = "ipam"
 RETENTION: Mapping[str, RetentionRule] = {IPAM_CHANNEL: needed_peers}
 
 
-def decoders(me: PeerName) -> Mapping[str, Decoder]:
+def decoders(local_peer: PeerName) -> Mapping[str, Decoder]:
     """Return, by channel, the decoders with which other peers read the entries of this peer."""
     return {
-        endpoints.CHANNEL: partial(endpoints.decode_endpoint, me),
+        endpoints.CHANNEL: partial(endpoints.decode_endpoint, local_peer),
         names.CHANNEL: decode_name_entry,
         multicast.CHANNEL: lambda key, _value: multicast.check_group(key),
         IPAM_CHANNEL: decode_entry,

@@ -24,7 +24,8 @@ from weave.errors import EnvironmentFailure, LocalError
 log = logging.getLogger("weave.router")
 
 NAME = b"\0weave-router"
-WAIT_S, POLL_S = 3.0, 0.1
+WAIT_S = 3.0
+POLL_S = 0.1
 """How long a new router waits for a previous router process to exit."""
 WARN_S = 60.0
 """How long `weave status` reports a refused router. A service that keeps restarting renews the warning."""

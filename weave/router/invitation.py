@@ -46,7 +46,7 @@ def shared_options(settings: Settings) -> dict[str, str]:
         ",".join(map(str, networks)) for networks in (settings.ipalloc_range, settings.ipalloc_default_subnet)
     )
     chosen = {
-        "--ipalloc-range": (ranges or "none") if settings.range_is_chosen else "",
+        "--ipalloc-range": (ranges or "none") if settings.is_explicit_range else "",
         "--ipalloc-default-subnet": subnets if subnets != ranges else "",
         "--dns-domain": settings.dns_domain if settings.dns_domain != DEFAULT_DNS_DOMAIN else "",
         "--dns-address": ",".join(map(str, settings.dns_addresses)),

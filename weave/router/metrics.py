@@ -52,7 +52,7 @@ def _gossip(mesh: MeshService) -> Iterator[Sample]:
 
 def _links(mesh: MeshService) -> Iterator[Sample]:
     for view in mesh.core.connections():
-        link = mesh.link(view.conn)
+        link = mesh.link(view.connection_id)
         labels = (("peer", view.peer), ("nickname", view.nickname))
         if view.rtt_s is not None:
             yield Sample(

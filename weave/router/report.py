@@ -99,8 +99,8 @@ def _connections(
     """Return the rows for open connections, unconnected targets and refused inbound connections, in that order."""
     links = {link.peer: link for link in link_manager.reported_links()}
     live = mesh.core.connections()
-    rows = [_live(settings, view, links.get(view.peer), mtu) for view in live]
-    rows += [_waiting(target, now) for target in mesh.core.targets() if target.state != "connected"]
+    rows = [_open_connection_row(settings, view, links.get(view.peer), mtu) for view in live]
+    rows += [_target_row(target, now) for target in mesh.core.targets() if target.state != "connected"]
     shown: set[str] = set()
     for refusal in reversed(mesh.inbound_refusals):
         host = refusal.address.rpartition(":")[0]
@@ -126,20 +126,23 @@ def cluster_connections(
     """Return the rows for open connections to other clusters, and for unconnected `--cluster-peer` addresses."""
     if mesh.inter_cluster is None:
         return []
-    core, by_peer = mesh.inter_cluster.core, {link.peer: link for link in links}
+    core = mesh.inter_cluster.core
+    by_peer = {link.peer: link for link in links}
     rows: list[ConnectionReport] = []
     for view in core.connections():
         if (cluster := view.features.get(CLUSTER)) != str(settings.cluster):
-            row = _live(settings, view, by_peer.get(view.peer), mtu)
+            row = _open_connection_row(settings, view, by_peer.get(view.peer), mtu)
             rows.append({**row, "Attrs": {**row["Attrs"], "cluster": str(cluster).partition(" ")[0]}})
     return rows + [
-        _waiting(target, now)
+        _target_row(target, now)
         for target in core.targets()
         if target.state != "connected" and target.address in settings.cluster_peer
     ]
 
 
-def _live(settings: Settings, view: ConnectionView, link: LinkDecision | None, mtu: int) -> ConnectionReport:
+def _open_connection_row(
+    settings: Settings, view: ConnectionView, link: LinkDecision | None, mtu: int
+) -> ConnectionReport:
     mode = link.mode if link is not None else MODE_NONE
     attributes: dict[str, object] = {"mode": mode, "mtu": mtu}
     is_sealed = is_encrypted(mode, has_password=bool(settings.passwords))
@@ -158,7 +161,7 @@ def _live(settings: Settings, view: ConnectionView, link: LinkDecision | None, m
     }
 
 
-def _waiting(target: TargetView, now: float) -> ConnectionReport:
+def _target_row(target: TargetView, now: float) -> ConnectionReport:
     return {
         "Address": target.address,
         "Outbound": True,
@@ -198,7 +201,7 @@ def link_reports(
     statuses: Mapping[str, PeerStatus],
     tunnels: Mapping[PeerName, TunnelQuality],
     mtu: int,
-    sizes: SegmentMtu,
+    segment_mtu: SegmentMtu,
     starting: Collection[PeerName] = (),
 ) -> list[LinkReport]:
     """Return the link rows of the status report, one per peer. `statuses` has the state of each sleeve tunnel."""
@@ -216,8 +219,8 @@ def link_reports(
         for link in known
     ]
     for row in rows:
-        if row["Peer"] == sizes.weakest:
-            row["Reason"] += f"; that host limits the MTU of the network; this host supports {sizes.own}"
+        if row["Peer"] == segment_mtu.weakest:
+            row["Reason"] += f"; that host limits the MTU of the network; this host supports {segment_mtu.own}"
     return rows
 
 
@@ -260,13 +263,13 @@ def _link(
     }
 
 
-def _why_not_direct(status: PeerStatus, helper: str) -> str:
+def _why_not_direct(status: PeerStatus, relay: str) -> str:
     """Return the reason why a peer is reached through a relay."""
     if status.direct is None:
         return "the direct path is being measured"
     if status.direct.rtt_s is None:
         return "there is no answer on the direct path"
-    through = f", via {helper} {status.through.describe()}" if status.through is not None else ""
+    through = f", via {relay} {status.through.describe()}" if status.through is not None else ""
     return f"directly {status.direct.describe()}{through}"
 
 
@@ -301,7 +304,7 @@ def slow_paths(server: DnsServer | None, *, has_fast_sleeve: bool) -> list[str]:
 def dns_report(server: DnsServer, record_store: RecordStore, settings: Settings, names: list[NameReport]) -> DnsReport:
     """Return the DNS section of the status report."""
     shared = settings.dns_addresses
-    bound = sorted(server.bound.items(), key=lambda item: (item[0] in shared, item[0].version, item[0]))
+    bound = sorted(server.bound.items(), key=lambda entry: (entry[0] in shared, entry[0].version, entry[0]))
     places = [join_host_port(str(address), port) for address, port in bound]
     return {
         "Domain": record_store.domain,

@@ -16,8 +16,8 @@ from weave.net import Endpoint
 class EndpointRows:
     """Caches the status report's rows for container interfaces."""
 
-    def __init__(self, me: PeerName) -> None:
-        self._me = me
+    def __init__(self, local_peer: PeerName) -> None:
+        self._local_peer = local_peer
         self._cache: dict[int, tuple[Endpoint, EndpointReport]] = {}
         """By object identity of the endpoint."""
         self._local: Sequence[Endpoint] = ()
@@ -30,11 +30,14 @@ class EndpointRows:
     ) -> list[EndpointReport]:
         """Return every container interface of the network, local interfaces first."""
         if nicknames != self._nicknames:
-            self._cache, self._nicknames = {}, nicknames
+            self._cache = {}
+            self._nicknames = nicknames
         elif remote is self._remote and local == self._local:
             return self._rows
-        before, self._cache = self._cache, {}
-        self._local, self._remote = local, remote
+        before = self._cache
+        self._cache = {}
+        self._local = local
+        self._remote = remote
         for endpoint in (*local, *remote):
             if not endpoint.interface and not endpoint.addresses:
                 continue  # only a MAC that a feature announces as a next hop
@@ -43,8 +46,8 @@ class EndpointRows:
         return self._rows
 
     def _row(self, endpoint: Endpoint) -> EndpointReport:
-        peer = endpoint.peer or self._me
-        return endpoint_report(endpoint, peer, self._nicknames.get(peer, ""), is_local=peer == self._me)
+        peer = endpoint.peer or self._local_peer
+        return endpoint_report(endpoint, peer, self._nicknames.get(peer, ""), is_local=peer == self._local_peer)
 
 
 class NameRows:

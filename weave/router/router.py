@@ -24,7 +24,7 @@ from weave.config.open_ports import open_ports
 from weave.config.settings import Settings
 from weave.controllers import mirrored_store
 from weave.controllers.cni import spool
-from weave.controllers.containers.records import grants_of, read_attachments
+from weave.controllers.containers.records import assigned_addresses_of, read_attachments
 from weave.controllers.containers.removed_names import RemovedNames
 from weave.controllers.containers.runtime_copies import RuntimeCopies
 from weave.controllers.names import former_addresses
@@ -167,7 +167,8 @@ class Router:
 
     async def wipe(self) -> None:
         """Remove the state of a previous router process from this host; refuse while a router runs."""
-        me, containers = PLACEHOLDER_PEER, list[ContainerAttachment]()
+        me = PLACEHOLDER_PEER
+        containers = list[ContainerAttachment]()
         try:
             async with open_store(self._settings.database, contents=CONTENTS) as store:
                 me = (await load_self(store)).identity.public.name
@@ -181,9 +182,11 @@ class Router:
             await wipe(self._settings, config, datapath, containers)
         remove_state(self._settings)
 
-    def _datapath_config(self, me: PeerName, ability: "KernelCapabilities | None" = None) -> DatapathConfig:
+    def _datapath_config(
+        self, local_peer: PeerName, capabilities: "KernelCapabilities | None" = None
+    ) -> DatapathConfig:
         return DatapathConfig(
-            peer=me,
+            peer=local_peer,
             bridge=self._settings.bridge,
             mtu=self._settings.mtu,
             port=self._settings.vxlan_port,
@@ -198,10 +201,10 @@ class Router:
             ipv6=any(range_.version == 6 for range_ in self._settings.ipalloc_range),
             host_firewall=not self._settings.no_host_firewall,
             services=open_ports(self._settings),
-            sealing=0 if ability is None else ability.overhead,
+            sealing=0 if capabilities is None else capabilities.overhead,
         )
 
-    def _ability(self) -> "KernelCapabilities | None":
+    def _probe_capabilities(self) -> "KernelCapabilities | None":
         """Probe the kernel's encryption support; return None if no password is set or VXLAN is disabled."""
         if not self._settings.passwords or self._settings.no_vxlan:
             return None
@@ -212,23 +215,23 @@ class Router:
     async def _run_with(self, store: Store, psks: tuple[bytes, ...], lock: HostLock) -> None:
         state = await load_self(store, self._settings.database, earlier_network.find_evidence(self._settings))
         me = state.identity.public.name
-        ability = self._ability()
-        config = self._datapath_config(me, ability)
+        capabilities = self._probe_capabilities()
+        config = self._datapath_config(me, capabilities)
         async with AsyncExitStack() as stack:
-            grants = await grants_of(store, RuntimeCopies(self._settings.socket))
+            grants = await assigned_addresses_of(store, RuntimeCopies(self._settings.socket))
             datapath = await stack.enter_async_context(Datapath.open(config, grants=grants))
             if not any(state.inter_cluster_rows.values()):
                 first_start.refuse_network_range(self._settings.network_range, datapath.host_addresses())
             settings = await first_start.prepare(
                 self._settings, store, datapath.host_addresses(), datapath.routes_into, state.earlier_network
             )
-            if ability is None:
+            if capabilities is None:
                 await wipe_links(config)
                 secure = None
             else:
-                secure = await stack.enter_async_context(_open_links(config, state, psks, datapath, ability))
-            prover = await stack.enter_async_context(VxlanProber.open(config))
-            components = RouterFeatures(settings, state, store, datapath, psks, secure, prover)
+                secure = await stack.enter_async_context(_open_links(config, state, psks, datapath, capabilities))
+            prober = await stack.enter_async_context(VxlanProber.open(config))
+            components = RouterFeatures(settings, state, store, datapath, psks, secure, prober)
             async with trio.open_nursery() as nursery:
                 await start_components(components, nursery, lock.component)
                 await serve_clients(
@@ -256,7 +259,11 @@ class Router:
 
 
 def _open_links(
-    config: DatapathConfig, state: SelfState, psks: tuple[bytes, ...], datapath: Datapath, ability: "KernelCapabilities"
+    config: DatapathConfig,
+    state: SelfState,
+    psks: tuple[bytes, ...],
+    datapath: Datapath,
+    capabilities: "KernelCapabilities",
 ) -> AbstractAsyncContextManager["SecureLinks"]:
     """Return the context manager that sets up the encrypted kernel tunnels and yields their `SecureLinks`."""
     from weave.net import CryptConfig, SecureLinks
@@ -269,7 +276,7 @@ def _open_links(
             password_keys=psks,
             segment_mtu=datapath.mtu,
             underlay_mtu=datapath.underlay_mtu,
-            ability=ability,
+            ability=capabilities,
         )
     )
 

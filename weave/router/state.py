@@ -38,7 +38,7 @@ MAX_BYTES = 64
 
 
 @dataclass(frozen=True, slots=True)
-class StartNote:
+class StartMarker:
     """A marker file beside the state file that records the latest start: `PEER INCARNATION`.
 
     If the state file was restored from a backup or copied from another host, the marker is missing or does not match.
@@ -49,17 +49,17 @@ class StartNote:
     incarnation: int
 
 
-def read_note(database: Path) -> StartNote | None:
+def read_start_marker(database: Path) -> StartMarker | None:
     """Read the marker file that records the router's latest start; None if the file is missing or invalid."""
     try:
         text = _path(database).read_bytes()[:MAX_BYTES].decode()
         peer, incarnation = text.split()
-        return StartNote(peer, int(incarnation))
+        return StartMarker(peer, int(incarnation))
     except (OSError, ValueError):
         return None
 
 
-def write_note(database: Path, peer: PeerName, incarnation: int) -> bool:
+def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool:
     """Record this router start in a marker file beside the state file, with fsync; return False if that fails.
 
     A failure is not fatal.
@@ -73,13 +73,13 @@ def write_note(database: Path, peer: PeerName, incarnation: int) -> bool:
     return True
 
 
-def is_copied(note: StartNote | None, peer: PeerName, incarnation: int) -> bool:
+def is_copied(marker: StartMarker | None, peer: PeerName, incarnation: int) -> bool:
     """Return whether the state file is a restored backup or was copied from another host.
 
-    That is the case if `note`, the marker file of the latest router start, is missing, names another peer, or has a
+    That is the case if `marker`, the marker file of the latest router start, is missing, names another peer, or has a
     higher incarnation number than the state file.
     """
-    return note is None or note.peer != peer or note.incarnation > incarnation
+    return marker is None or marker.peer != peer or marker.incarnation > incarnation
 
 
 def _path(database: Path) -> Path:
@@ -123,8 +123,9 @@ async def load_self(store: Store, database: Path | None = None, evidence: str = 
             "the identity in the state file is damaged; restore the file from a backup, or move it away "
             "to start as a new peer (`weave rmpeer` then reclaims the old peer's addresses)"
         )
-    identity, incarnation = Identity.from_seed(seed), int.from_bytes(rows.get(INCARNATION_KEY, b""))
-    note = None if database is None else read_note(database)
+    identity = Identity.from_seed(seed)
+    incarnation = int.from_bytes(rows.get(INCARNATION_KEY, b""))
+    note = None if database is None else read_start_marker(database)
     was_copied = database is not None and NOTED_KEY in rows and is_copied(note, identity.public.name, incarnation)
     if note is not None and note.peer == identity.public.name:
         incarnation = max(incarnation, note.incarnation)
@@ -135,7 +136,11 @@ async def load_self(store: Store, database: Path | None = None, evidence: str = 
     elif evidence:
         changes.append(Put(SELF_TABLE, EVIDENCE_KEY, evidence.encode()))
     await store.commit(changes)
-    if database is not None and write_note(database, identity.public.name, incarnation) and NOTED_KEY not in rows:
+    if (
+        database is not None
+        and write_start_marker(database, identity.public.name, incarnation)
+        and NOTED_KEY not in rows
+    ):
         await store.commit([Put(SELF_TABLE, NOTED_KEY, b"")])  # only after the marker is durable
     targets = tuple(sorted(key.decode() for key in await store.read(TARGETS_TABLE)))
     mesh_rows = {table: await store.read(table) for table in TABLES}

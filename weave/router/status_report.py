@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 
 def status_report(router: "RouterFeatures", name_rows: NameRows) -> Report:
     """Return the router's status report."""
-    now, nicknames = trio.current_time(), router.mesh.core.nicknames()
+    now = trio.current_time()
+    nicknames = router.mesh.core.nicknames()
     mtu = router.datapath.mtu
     tunnels = {} if router.secure is None else router.secure.qualities()
     rings = [] if router.ipam is None else [report.ipam_report(view) for view in router.ipam.views()]

@@ -10,7 +10,7 @@ from ipaddress import ip_address
 import trio
 
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import Key
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.source.store import ObjectRemoved, PolicyStore, changed, identify
@@ -19,7 +19,7 @@ from weave.npc.source.store import ObjectRemoved, PolicyStore, changed, identify
 async def main() -> None:
     prepare_bridge()
     store, compiler = PolicyStore(), Compiler()
-    with Kernel() as kernel:
+    with PolicyNetlink() as kernel:
         enforcer = Enforcer(EnforcerOptions(), kernel)
         async for line in trio.wrap_file(sys.stdin):
             asked = json.loads(line)

@@ -4,7 +4,7 @@ Input: one byte of mode, one of chunk size, the rest. Mode 0: raw bytes from the
 plaintexts of records, sealed properly. Allowed: `FramingError`, once and for ever; memory stays within bounds.
 """
 
-from weave.mesh.handshake.framing import FramingError, Session
+from weave.mesh.handshake.framing import FramingError, NoiseSession
 from weave.noise.cipher_state import CipherState
 from weave.noise.protocol import AES_GCM, MAX_MESSAGE_BYTES
 from weave.wire import MAX_MESSAGE_BYTES as MAX_PLAINTEXT_BYTES
@@ -27,7 +27,7 @@ def target(data: bytes) -> None:
         return
     size, body = data[1] + 1, data[CONTROL_BYTES:]
     stream = seal_by_hand(body, size) if data[0] % 2 else body
-    session = Session(CipherState(AES_GCM, KEY), CipherState(AES_GCM, KEY))
+    session = NoiseSession(CipherState(AES_GCM, KEY), CipherState(AES_GCM, KEY))
     for at in range(0, len(stream), size):
         try:
             for message in session.receive(stream[at : at + size]):
@@ -39,7 +39,7 @@ def target(data: bytes) -> None:
         assert len(session._partial) <= MAX_PLAINTEXT_BYTES
 
 
-def expect_broken(session: Session) -> None:
+def expect_broken(session: NoiseSession) -> None:
     try:
         session.receive(b"")
     except FramingError:

@@ -14,13 +14,21 @@ from weave.ipam.bootstrap.paxos import Ballot, Vote
 from weave.ipam.core import IpamCore
 from weave.ipam.encoding import entries, messages
 from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
-from weave.ipam.encoding.messages import Denial, DenySpace, GrantSpace, HandoverMessage, RequestSpace, View, ViewRequest
+from weave.ipam.encoding.messages import (
+    Denial,
+    DenySpace,
+    GrantSpace,
+    HandoverMessage,
+    RequestSpace,
+    ViewRequest,
+    ViewResponse,
+)
 from weave.ipam.ring import Range
 from weave.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")
 ME, OTHER = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
-DIVISION = InitialAllocation.among(RANGE, [ME, OTHER])
+DIVISION = InitialAllocation.divide_among(RANGE, [ME, OTHER])
 RING = DIVISION.ring_id
 ENTRY, OWN_ENTRY, MESSAGE = range(3)
 
@@ -81,10 +89,10 @@ def _seeds() -> list[bytes]:
         GrantSpace(8, (local,)),
         DenySpace(9, Denial.IN_USE, "c1", (remote,)),
         ViewRequest(10, OTHER),
-        View(11, (local, remote)),
+        ViewResponse(11, (local, remote)),
         HandoverMessage(12, (local,)),
         RequestSpace(13, base + 3, base + 5, is_in_use=True),
-        View(14, (remote,), ((base, base + 2),)),
+        ViewResponse(14, (remote,), ((base, base + 2),)),
     ]
     published = [(keys.range(each.block), entries.encode_range(RING, each)) for each in (remote, local)]
     published += [

@@ -1,18 +1,18 @@
 """Fuzz the decoder of mesh messages and of the topology's records: one error type, and what decodes survives again."""
 
 from weave.mesh.gossip.channel import Summary
-from weave.mesh.gossip.entries import Entry
+from weave.mesh.gossip.entries import GossipEntry
 from weave.mesh.messages import (
     Delta,
     Digest,
     Disconnect,
-    Group,
+    EntryGroup,
+    EntryRequest,
     Heartbeat,
     Message,
     SummaryList,
     Unicast,
-    Unknown,
-    Want,
+    UnknownMessage,
     decode,
     encode,
 )
@@ -23,17 +23,17 @@ from weave.wire import WireError
 _ONE = PeerName("7a:9f:eb:b6:0c:6e")
 _TWO = PeerName("02:00:00:00:00:01")
 _ENTRIES = (
-    Entry(_ONE, b"k", 1 << 33, b"value", b"s" * 64),
-    Entry(_ONE, b"gone", 3, None, b"s" * 64),
-    Entry(_ONE, b"", 2, b"", b"s" * 64),
+    GossipEntry(_ONE, b"k", 1 << 33, b"value", b"s" * 64),
+    GossipEntry(_ONE, b"gone", 3, None, b"s" * 64),
+    GossipEntry(_ONE, b"", 2, b"", b"s" * 64),
 )
 EXAMPLES: tuple[Message, ...] = (
     Heartbeat(1, 0, 0, ()),
     Heartbeat(123456, 7, 8, (("dns", 1 << 63), ("topology", 5))),
     Digest("dns", tuple((1 << 63) + n for n in range(64))),
     SummaryList("topology", (1 << 64) - 1, (Summary(_ONE, 1 << 33, (1 << 64) - 1), Summary(_TWO, 0, 0))),
-    Want("ipam", ((_ONE, 0), (_TWO, 1 << 40))),
-    Delta("dns", (Group(_ONE, b"i" * 160, _ENTRIES), Group(_TWO, b"", ()))),
+    EntryRequest("ipam", ((_ONE, 0), (_TWO, 1 << 40))),
+    Delta("dns", (EntryGroup(_ONE, b"i" * 160, _ENTRIES), EntryGroup(_TWO, b"", ()))),
     Delta("dns", (), root=7),
     Unicast(_ONE, _TWO, 3, "ipam", b"payload"),
     Disconnect("no longer needed"),
@@ -48,7 +48,7 @@ def target(data: bytes) -> None:
     except WireError:
         pass
     else:
-        if not isinstance(message, Unknown):
+        if not isinstance(message, UnknownMessage):
             assert encode(decode(encode(message))) == encode(message)
     for read in (decode_peer, lambda value: decode_links(_ONE, value)):
         try:

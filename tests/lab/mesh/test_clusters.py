@@ -24,7 +24,7 @@ from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address, underlay_mac
-from weave.lab.state import HostState, LabState, directory
+from weave.lab.state import LabHost, LabState, directory
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("haproxy")]
 HTTP_STATUS = read_script("http/print_status")
@@ -72,7 +72,7 @@ class SitesLab(Lab):
         kernel.plug(gateway, host, port=name, mac=underlay_mac(number), address=f"{address}/24")
         kernel.run("ip", "-n", host, "route", "add", "default", "via", "192.168.1.1")
         (directory(self.name) / name).mkdir(mode=0o700)
-        state.hosts[name] = HostState(number, OPTIONS[name])
+        state.hosts[name] = LabHost(number, OPTIONS[name])
 
     def _start(self, state: LabState, name: str, *, initial_peers: int) -> None:
         is_old = name == "h3" or (name == "h2" and initial_peers)

@@ -98,7 +98,7 @@ POLICY = Compiler().compile(
 )
 TEXTS = {
     **{str(table.name): replacement(table) for table in TABLES if table is not None},
-    "policy": full_text(POLICY, bridge="weave", ports="vethwe", multicast=True),
+    "policy": full_text(POLICY, bridge="weave", port_prefix="vethwe", multicast=True),
 }
 
 

@@ -57,15 +57,15 @@ def test_a_peer_with_a_wrong_password_is_refused_and_both_ends_report_why(
     net.lab.up(number, options=(*options, *NO_NAMES))
     net.until(
         lambda: failures(net, host, 1),
-        lambda lines: any(here.sentence in line for line in lines),
+        lambda lines: any(here.message in line for line in lines),
         f"{host} does not say why it is refused",
     )
     net.until(
         lambda: failures(net, "h1", number),
-        lambda lines: any(there.sentence in line for line in lines),
+        lambda lines: any(there.message in line for line in lines),
         f"h1 does not say why it refuses {host}",
     )
-    assert there.sentence in net.weave("h1", "status", "connections")
+    assert there.message in net.weave("h1", "status", "connections")
     assert host not in net.weave("h1", "status", "peers")
     assert here.name.lower() in net.weave(host, "report", "-f", "Router.Refused")
     net.lab.kill(host)
@@ -76,7 +76,7 @@ def test_a_router_without_a_password_refuses_a_peer_with_one(net: World) -> None
     net.lab.up(6, options=NO_NAMES)
     net.until(
         lambda: failures(net, "h6", 1),
-        lambda lines: any(Reason.PASSWORD_MISSING_HERE.sentence in line for line in lines),
+        lambda lines: any(Reason.PASSWORD_MISSING_HERE.message in line for line in lines),
         "h6 does not say why",
     )
     assert "no password" in net.weave("h6", "status")

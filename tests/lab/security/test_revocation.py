@@ -60,7 +60,7 @@ def assert_refused(net: World, reason: Reason) -> None:
     """Wait until h3 shows the reason; then check that the remaining hosts know nothing of h3."""
     net.wait(
         "h3",
-        lambda seen: any(reason.sentence in row["Info"] for row in seen["Router"]["Connections"]),
+        lambda seen: any(reason.message in row["Info"] for row in seen["Router"]["Connections"]),
         f"does not show the reason {reason.name}",
     )
     for host in REMAINING:

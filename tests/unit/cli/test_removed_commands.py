@@ -130,4 +130,4 @@ def test_no_existing_command_is_listed_as_removed() -> None:
 
 
 def test_output_that_scripts_grep_for_is_unchanged() -> None:
-    assert "cannot connect to ourself" in Reason.SELF_CONNECTION.sentence
+    assert "cannot connect to ourself" in Reason.SELF_CONNECTION.message

@@ -277,7 +277,7 @@ async def fake_router(
         store=store,
         mesh=mesh,  # type: ignore[arg-type]
         record_store=record_store,
-        me=ME,
+        local_peer=ME,
         removed=RemovedNames(copies.directory),
         is_restored=is_restored,
     )

@@ -13,7 +13,7 @@ from weave.controllers.lww import Codec, LwwMap, PeerTable, Versioned
 from weave.controllers.replicated import GossipTable, ReplicatedMap
 from weave.errors import CannotStore, LocalError
 from weave.mesh.core import TABLES, MeshCore
-from weave.mesh.effects import Changed
+from weave.mesh.effects import ChannelChanged
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
@@ -55,7 +55,7 @@ class Host:
     async def restarted(self) -> "Host":
         identity, host = Identity.from_seed(SEED), Host(self.store)
         core = MeshCore(
-            me=LocalPeer(
+            local_peer=LocalPeer(
                 name=self.me,
                 identity=identity.public.encode(),
                 nickname="me",
@@ -72,7 +72,7 @@ class Host:
             restored={table: await self.store.read(table) for table in TABLES},
         )
         for effect in core.start(0.0):
-            if isinstance(effect, Changed) and effect.channel == CODEC.channel:
+            if isinstance(effect, ChannelChanged) and effect.channel == CODEC.channel:
                 host.map.receive(effect.changes)
         return host
 

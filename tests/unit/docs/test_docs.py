@@ -99,7 +99,7 @@ def test_reference_documents_every_api_operation(operation: object) -> None:
 
 @pytest.mark.parametrize("reason", Reason, ids=lambda reason: reason.name.lower())
 def test_reference_documents_every_error_reason(reason: Reason) -> None:
-    assert f"| `{reason.name.lower()}` | {reason.sentence} |" in REFERENCE
+    assert f"| `{reason.name.lower()}` | {reason.message} |" in REFERENCE
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.addresses import IPNetwork
-from weave.ipam.blocks import AddressRange, Block, blocks_between, is_aligned, largest_block
+from weave.ipam.blocks import AllocationRange, Block, blocks_between, is_aligned, largest_block
 
 BOUNDS = st.tuples(st.integers(0, 300), st.integers(0, 300)).map(lambda pair: (min(pair), max(pair)))
 
@@ -58,13 +58,13 @@ def test_largest_block_is_largest_then_highest(bounds: tuple[int, int], most: in
 )
 def test_hosts_of_a_subnet(subnet: str, first: str, last: str) -> None:
     network = ip_network(subnet)
-    low, high = AddressRange(network).hosts(network)
+    low, high = AllocationRange(network).hosts(network)
     assert (low, high - 1) == (int(ip_address(first)), int(ip_address(last)))
 
 
 @pytest.mark.parametrize("network", [ip_network("10.32.0.0/12"), ip_network("fd00:aa::/48")])
 def test_address_range_converts_its_family(network: IPNetwork) -> None:
-    address_range = AddressRange(network)
+    address_range = AllocationRange(network)
     assert address_range.address(address_range.start) == network[0]
     assert address_range.contains(address_range.end - 1)
     assert not address_range.contains(address_range.end)

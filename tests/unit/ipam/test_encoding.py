@@ -11,7 +11,7 @@ from tests.unit.ipam.cluster import peer
 from weave import wire
 from weave.addresses import IPNetwork
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AddressRange, Block
+from weave.ipam.blocks import AllocationRange, Block
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.encoding import codec, entries, messages
@@ -22,19 +22,19 @@ from weave.ipam.encoding.messages import (
     HandoverMessage,
     Message,
     RequestSpace,
-    View,
     ViewRequest,
+    ViewResponse,
 )
-from weave.ipam.encoding.rows import Rows
+from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.ring import Range
 from weave.ipam.space import Allocation
 
-V4, V6 = AddressRange(ip_network("10.32.0.0/12")), AddressRange(ip_network("fd00:32::/48"))
+V4, V6 = AllocationRange(ip_network("10.32.0.0/12")), AllocationRange(ip_network("fd00:32::/48"))
 BOTH = pytest.mark.parametrize("address_range", [V4, V6], ids=["IPv4", "IPv6"])
 RING = b"ringring"
 
 
-def a_range(address_range: AddressRange, size: int = 16, version: int = 3) -> Range:
+def a_range(address_range: AllocationRange, size: int = 16, version: int = 3) -> Range:
     return Range(Block(address_range.start + 4 * size, size), peer(2), version, peer(1))
 
 
@@ -42,9 +42,9 @@ def a_range(address_range: AddressRange, size: int = 16, version: int = 3) -> Ra
 
 
 @BOTH
-def test_entries_round_trip(address_range: AddressRange) -> None:
+def test_entries_round_trip(address_range: AllocationRange) -> None:
     keys, range_ = entries.EntryKeys(address_range), a_range(address_range)
-    initial = InitialAllocation.among(address_range.network, [peer(3), peer(1)])
+    initial = InitialAllocation.divide_among(address_range.network, [peer(3), peer(1)])
     vote = Vote(3, True, Ballot(5, peer(1)), Ballot(4, peer(2)), (peer(1), peer(3)))
     assert keys.decode(keys.range(range_.block), entries.encode_range(RING, range_)) == entries.RangeEntry(
         range_.block, RING, range_
@@ -57,16 +57,16 @@ def test_entries_round_trip(address_range: AddressRange) -> None:
     assert keys.decode(keys.observer, entries.encode_observer(address_range.network)) == entries.ObserverEntry(
         address_range.network
     )
-    assert keys.decode(keys.hint, entries.encode_hint(RING, 20)) == entries.HintEntry(RING, 20)
+    assert keys.decode(keys.hint, entries.encode_hint(RING, 20)) == entries.FreeSpaceEntry(RING, 20)
 
 
 @BOTH
-def test_withdrawn_entries_decode_as_empty(address_range: AddressRange) -> None:
+def test_withdrawn_entries_decode_as_empty(address_range: AllocationRange) -> None:
     keys, block = entries.EntryKeys(address_range), a_range(address_range).block
     assert keys.decode(keys.range(block), None) == entries.RangeEntry(block)
     assert keys.decode(keys.initial, None) == entries.InitialAllocationEntry(None)
     assert keys.decode(keys.vote, None) == entries.VoteEntry(None, None)
-    assert keys.decode(keys.hint, None) == entries.HintEntry()
+    assert keys.decode(keys.hint, None) == entries.FreeSpaceEntry()
 
 
 def test_families_do_not_meet_in_one_channel() -> None:
@@ -115,13 +115,13 @@ def test_blocks_outside_of_the_range_are_refused(octets: bytes) -> None:
 
 def test_fields_of_a_later_version_are_skipped() -> None:
     keys = entries.EntryKeys(V4)
-    assert keys.decode(keys.hint, wire.pack([RING, 3, "later"])) == entries.HintEntry(RING, 3)
+    assert keys.decode(keys.hint, wire.pack([RING, 3, "later"])) == entries.FreeSpaceEntry(RING, 3)
 
 
 # --- messages -------------------------------------------------------------------------------------------------------
 
 
-def all_messages(address_range: AddressRange) -> list[Message]:
+def all_messages(address_range: AllocationRange) -> list[Message]:
     ranges = (a_range(address_range), a_range(address_range, size=1))
     used = ((address_range.start, address_range.start + 3), (address_range.end - 1, address_range.end))
     return [
@@ -130,14 +130,14 @@ def all_messages(address_range: AddressRange) -> list[Message]:
         GrantSpace(8, ranges),
         DenySpace(9, Denial.IN_USE, "c1", ranges),
         ViewRequest(10, peer(5)),
-        View(11, ()),
-        View(11, ranges, used),
+        ViewResponse(11, ()),
+        ViewResponse(11, ranges, used),
         HandoverMessage(1 << 62, ranges),
     ]
 
 
 @BOTH
-def test_messages_round_trip(address_range: AddressRange) -> None:
+def test_messages_round_trip(address_range: AllocationRange) -> None:
     for message in all_messages(address_range):
         assert messages.decode(address_range, RING, messages.encode(address_range, RING, message)) == message
 
@@ -150,7 +150,7 @@ def test_messages_of_other_rings_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("address_range", [V4])
-def test_truncated_messages_are_refused(address_range: AddressRange) -> None:
+def test_truncated_messages_are_refused(address_range: AllocationRange) -> None:
     for message in all_messages(address_range):
         payload = messages.encode(address_range, RING, message)
         for end in range(len(payload)):
@@ -168,8 +168,8 @@ def test_request_outside_of_the_range_is_refused(low: int, high: int) -> None:
 # --- rows -----------------------------------------------------------------------------------------------------------
 
 
-def tables_of(address_range: AddressRange, vote: Vote | None = None) -> dict[str, dict[bytes, bytes]]:
-    rows, initial = Rows(address_range), InitialAllocation.among(address_range.network, [peer(1), peer(2)])
+def tables_of(address_range: AllocationRange, vote: Vote | None = None) -> dict[str, dict[bytes, bytes]]:
+    rows, initial = RowCodec(address_range), InitialAllocation.divide_among(address_range.network, [peer(1), peer(2)])
     changes = [
         *rows.initial_allocation(initial),
         rows.range(initial.ring_id, a_range(address_range)),
@@ -184,22 +184,22 @@ def tables_of(address_range: AddressRange, vote: Vote | None = None) -> dict[str
 
 
 @BOTH
-def test_rows_round_trip(address_range: AddressRange) -> None:
+def test_rows_round_trip(address_range: AllocationRange) -> None:
     vote = Vote(3, False, Ballot(5, peer(1)), NO_BALLOT, ())
-    stored = Rows(address_range).read(tables_of(address_range, vote))
-    assert stored.initial == InitialAllocation.among(address_range.network, [peer(1), peer(2)])
+    stored = RowCodec(address_range).read(tables_of(address_range, vote))
+    assert stored.initial == InitialAllocation.divide_among(address_range.network, [peer(1), peer(2)])
     assert stored.ranges == (a_range(address_range),)
     assert stored.used == ((address_range.start + 9, Allocation("c1", 24)),)
     assert stored.vote == vote
 
 
 def test_empty_tables_are_a_first_start() -> None:
-    stored = Rows(V4).read({})
+    stored = RowCodec(V4).read({})
     assert (stored.initial, stored.ranges, stored.used, stored.vote) == (None, (), (), None)
 
 
 def test_forgetting_an_address_deletes_its_row() -> None:
-    rows = Rows(V4)
+    rows = RowCodec(V4)
     used = rows.used(V4.start, Allocation("c1", 24))
     assert rows.unused(V4.start) == Delete(used.table, used.key)
 
@@ -207,7 +207,7 @@ def test_forgetting_an_address_deletes_its_row() -> None:
 @pytest.mark.parametrize("other", [ip_network("10.32.0.0/13"), ip_network("10.0.0.0/8")])
 def test_state_of_another_range_is_rejected_with_both_fixes(other: IPNetwork) -> None:
     with pytest.raises(LocalError, match=r"--ipalloc-range 10\.32\.0\.0/12.*weave reset"):
-        Rows(AddressRange(other)).read(tables_of(V4))
+        RowCodec(AllocationRange(other)).read(tables_of(V4))
 
 
 @pytest.mark.slow
@@ -220,6 +220,6 @@ def test_damaged_rows_are_refused_with_advice_or_read(table: str, at: int, flip:
     spoilt[at % len(value)] ^= flip
     rows[key] = bytes(spoilt)
     try:
-        Rows(V4).read(tables)
+        RowCodec(V4).read(tables)
     except LocalError as exc:
         assert "weave reset" in str(exc)  # noqa: PT017 - both outcomes are right

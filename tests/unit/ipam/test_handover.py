@@ -8,7 +8,7 @@ from tests.sim.world import InvariantBroken
 from tests.unit.ipam.cluster import Cluster, peer
 from tests.unit.ipam.scenes import allocated, answer, claimed, core_of, owners, seeded, status, wait
 from weave.ipam.bootstrap.modes import Observer
-from weave.ipam.space import Space
+from weave.ipam.space import AddressPool
 
 
 def bury(cluster: Cluster, number: int) -> None:
@@ -54,7 +54,7 @@ def test_partitioned_takeovers_converge() -> None:
 
 def test_without_the_quarantine_two_peers_would_own_the_same_space() -> None:
     with (
-        patch.object(Space, "quarantine", lambda *_arguments: None),
+        patch.object(AddressPool, "quarantine", lambda *_arguments: None),
         pytest.raises(InvariantBroken, match="own the same addresses"),
     ):
         test_partitioned_takeovers_converge()

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.unit.ipam.cluster import peer
-from weave.ipam.blocks import AddressRange
+from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 
 RANGE = ip_network("10.32.0.0/24")
@@ -13,8 +13,8 @@ RANGE = ip_network("10.32.0.0/24")
 
 def shares(count: int, prefix: int = 24) -> list[str]:
     network = ip_network(f"10.32.0.0/{prefix}")
-    initial = InitialAllocation.among(network, [peer(number) for number in range(1, count + 1)])
-    return [f"{AddressRange(network).text(block)} {owner[-1]}" for block, owner in initial.shares()]
+    initial = InitialAllocation.divide_among(network, [peer(number) for number in range(1, count + 1)])
+    return [f"{AllocationRange(network).text(block)} {owner[-1]}" for block, owner in initial.shares()]
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,9 @@ def test_each_peer_gets_one_aligned_block(count: int, expected: list[str]) -> No
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5, 7, 30, 100, 254])
 def test_shares_cover_the_range_and_differ_by_a_factor_of_two(count: int) -> None:
-    blocks = [block for block, _ in InitialAllocation.among(RANGE, [peer(n) for n in range(1, count + 1)]).shares()]
+    blocks = [
+        block for block, _ in InitialAllocation.divide_among(RANGE, [peer(n) for n in range(1, count + 1)]).shares()
+    ]
     assert sum(block.size for block in blocks) == RANGE.num_addresses
     assert all(one.end == other.start for one, other in pairwise(blocks))
     assert max(block.size for block in blocks) <= 2 * min(block.size for block in blocks)
@@ -46,15 +48,21 @@ def test_allocation_is_independent_of_peer_order() -> None:
     peers = [peer(number) for number in range(1, 9)]
     shuffled = peers + peers[:3]
     Random(1).shuffle(shuffled)
-    assert InitialAllocation.among(RANGE, peers) == InitialAllocation.among(RANGE, shuffled)
+    assert InitialAllocation.divide_among(RANGE, peers) == InitialAllocation.divide_among(RANGE, shuffled)
 
 
 def test_another_range_or_another_peer_makes_another_ring() -> None:
-    one = InitialAllocation.among(RANGE, [peer(1), peer(2)])
-    others = [InitialAllocation.among(RANGE, [peer(1)]), InitialAllocation(ip_network("10.32.0.0/25"), one.peers)]
+    one = InitialAllocation.divide_among(RANGE, [peer(1), peer(2)])
+    others = [
+        InitialAllocation.divide_among(RANGE, [peer(1)]),
+        InitialAllocation(ip_network("10.32.0.0/25"), one.peers),
+    ]
     assert len({initial.ring_id for initial in (one, *others)}) == 3
 
 
 def test_ring_with_more_peers_ranks_higher() -> None:
-    small, large = InitialAllocation.among(RANGE, [peer(9)]), InitialAllocation.among(RANGE, [peer(1), peer(2)])
+    small, large = (
+        InitialAllocation.divide_among(RANGE, [peer(9)]),
+        InitialAllocation.divide_among(RANGE, [peer(1), peer(2)]),
+    )
     assert large.rank > small.rank

@@ -57,7 +57,7 @@ def test_intervals_with_the_same_members_are_equal(changes: list[tuple[bool, tup
 @given(CHANGES, st.integers(0, SIZE))
 def test_around_is_the_interval_of_a_member(changes: list[tuple[bool, tuple[int, int]]], number: int) -> None:
     intervals, _ = build(changes)
-    assert intervals.around(number) == next((each for each in intervals if each[0] <= number < each[1]), None)
+    assert intervals.containing(number) == next((each for each in intervals if each[0] <= number < each[1]), None)
 
 
 @pytest.mark.slow

@@ -8,19 +8,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.ipam.cluster import RANGE, peer
-from weave.ipam.blocks import AddressRange, Block, blocks_between
+from weave.ipam.blocks import AllocationRange, Block, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
 from weave.ipam.ring import Range, Ring
 from weave.names import PeerName
 
 PEERS = [peer(number) for number in range(1, 5)]
-UNIVERSE = AddressRange(RANGE)
+UNIVERSE = AllocationRange(RANGE)
 BASE = UNIVERSE.start
 
 
 def make_ring() -> Ring:
-    return Ring(UNIVERSE, InitialAllocation.among(RANGE, PEERS))
+    return Ring(UNIVERSE, InitialAllocation.divide_among(RANGE, PEERS))
 
 
 def written(start: int, size: int, owner: int, version: int = 1, writer: int = 1) -> Range:

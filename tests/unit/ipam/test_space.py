@@ -6,12 +6,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from tests.unit.ipam.cluster import RANGE, peer
-from weave.ipam.blocks import AddressRange, Block, blocks_between
+from weave.ipam.blocks import AllocationRange, Block, blocks_between
 from weave.ipam.ring import Range, Segment
-from weave.ipam.space import Allocation, Space
+from weave.ipam.space import AddressPool, Allocation
 from weave.names import PeerName
 
-BASE = AddressRange(RANGE).start
+BASE = AllocationRange(RANGE).start
 SIZE = 32
 ADDRESSES = st.integers(BASE, BASE + SIZE - 1)
 BOUNDS = st.tuples(st.integers(0, SIZE), st.integers(0, SIZE)).map(lambda pair: (BASE + min(pair), BASE + max(pair)))
@@ -26,7 +26,7 @@ def segments(bounds: list[tuple[int, int]]) -> list[Segment]:
 class SpaceMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.space = Space()
+        self.space = AddressPool()
         self.now = 0.0
         self.owned: set[int] = set()
         self.used: dict[int, str] = {}
@@ -121,11 +121,11 @@ class SpaceMachine(RuleBasedStateMachine):
             used = {address for address, user in self.used.items() if user == ident}
             assert self.space.of(ident).keys() == used
         assert self.space.active == len(self.used)
-        assert self.space.idents() == sorted(set(self.used.values()))
+        assert self.space.owner_ids() == sorted(set(self.used.values()))
 
     @invariant()
     def last_resort_is_what_was_freed_first_then_what_is_reserved(self) -> None:
-        found = self.space.last_resort(BASE, BASE + SIZE)
+        found = self.space.fallback_address(BASE, BASE + SIZE)
         if self.space.free.total:
             assert found == self.space.free.first(BASE, BASE + SIZE)
             return
@@ -154,7 +154,7 @@ TestSpace.settings = settings(max_examples=60, stateful_step_count=30, deadline=
 
 
 def test_grant_is_the_largest_then_highest_block_of_half() -> None:
-    space, mine = Space(), segments([(BASE, BASE + 16)])
+    space, mine = AddressPool(), segments([(BASE, BASE + 16)])
     space.own(mine)
     space.take(BASE, Allocation("a", 24))
     grant = space.largest_grant(mine, BASE, BASE + 256)
@@ -163,7 +163,7 @@ def test_grant_is_the_largest_then_highest_block_of_half() -> None:
 
 
 def test_grant_lies_where_it_is_needed() -> None:
-    space, mine = Space(), segments([(BASE, BASE + 16)])
+    space, mine = AddressPool(), segments([(BASE, BASE + 16)])
     space.own(mine)
     grant = space.largest_grant(mine, BASE + 3, BASE + 4)
     assert grant is not None
@@ -171,7 +171,7 @@ def test_grant_lies_where_it_is_needed() -> None:
 
 
 def test_freed_address_is_held_before_it_is_free_again() -> None:
-    space = Space()
+    space = AddressPool()
     space.own(segments([(BASE, BASE + 2)]))
     space.take(BASE, Allocation("a", 24))
     space.drop(BASE, until=30.0)
@@ -186,11 +186,11 @@ def test_freed_address_is_held_before_it_is_free_again() -> None:
 def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
     writer: PeerName, *, from_top: bool, order: list[int]
 ) -> None:
-    space = Space()
+    space = AddressPool()
     taken = Range(Block(BASE, 4), peer(1), 101, writer)
     space.own([Segment(BASE, BASE + 4, taken, takeovers=1), *segments([(BASE + 4, BASE + 6)])])
     given = []
-    for choose in (space.next_free, space.last_resort):
+    for choose in (space.next_free, space.fallback_address):
         while (address := choose(BASE, BASE + SIZE, from_top=from_top)) is not None:
             space.take(address, Allocation("c", 24))
             given.append(address - BASE)
@@ -198,14 +198,14 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
 
 
 def test_second_takeover_reverses_the_allocation_direction_again() -> None:
-    space = Space()
+    space = AddressPool()
     space.own([Segment(BASE, BASE + 4, Range(Block(BASE, 4), peer(1), 201, peer(1)), takeovers=2)])
     assert space.next_free(BASE, BASE + SIZE) is None
-    assert space.last_resort(BASE, BASE + SIZE) == BASE
+    assert space.fallback_address(BASE, BASE + SIZE) == BASE
 
 
 def test_skipped_addresses_are_never_allocated() -> None:
-    space = Space()
+    space = AddressPool()
     space.own(segments([(BASE, BASE + 6)]))
 
     def skip(address: int) -> tuple[int, int] | None:
@@ -215,15 +215,15 @@ def test_skipped_addresses_are_never_allocated() -> None:
     assert space.next_free(BASE, BASE + SIZE, skip, from_top=True) == BASE + 3
     for address in range(BASE, BASE + 6):
         space.reserve(address, peer(2))
-    assert space.last_resort(BASE, BASE + SIZE, skip) == BASE + 2
+    assert space.fallback_address(BASE, BASE + SIZE, skip) == BASE + 2
 
 
 def test_space_in_a_copied_state_file_is_a_last_resort_but_not_what_was_added_since() -> None:
-    space = Space()
+    space = AddressPool()
     space.own(segments([(BASE, BASE + 8)]))
     space.share()
     assert space.next_free(BASE, BASE + SIZE) is None
-    assert space.last_resort(BASE, BASE + SIZE) == BASE + 7
+    assert space.fallback_address(BASE, BASE + SIZE) == BASE + 7
     space.own(segments([(BASE, BASE + 8), (BASE + 8, BASE + 16)]))
     assert space.next_free(BASE, BASE + SIZE) == BASE + 8
     granted = space.largest_grant(segments([(BASE, BASE + 16)]), BASE, BASE + SIZE)

@@ -19,7 +19,7 @@ A, B = peer(1), peer(2)
 
 def searching() -> SpaceRequests:
     requests = SpaceRequests(Random(1))
-    requests.keep([BOUNDS])
+    requests.set_needed([BOUNDS])
     return requests
 
 
@@ -47,19 +47,19 @@ def test_a_peer_is_awaited_while_a_burst_of_allocations_needs_a_second_grant() -
 
 def test_a_grant_makes_earlier_denials_obsolete() -> None:
     requests = searching()
-    requests.answered(A, query(requests, A), granted=False)
-    requests.answered(B, query(requests, B), granted=True)
+    requests.record_reply(A, query(requests, A), granted=False)
+    requests.record_reply(B, query(requests, B), granted=True)
     query(requests, A)
     assert requests.awaited() == {A}
 
 
 def test_a_peer_that_has_denied_is_awaited_again_only_if_it_may_have_free_space() -> None:
     requests = searching()
-    requests.answered(A, query(requests, A), granted=False)
+    requests.record_reply(A, query(requests, A), granted=False)
     requests.step(lambda _: {A: 1.0}, 0.0)
     nonce = query(requests, A, SPACE_BACKOFF_MAX_S)
     assert requests.awaited() == set()
-    requests.answered(A, nonce, granted=False)
+    requests.record_reply(A, nonce, granted=False)
     requests.wake([A], SPACE_BACKOFF_MAX_S)
     query(requests, A, SPACE_BACKOFF_MAX_S)
     assert requests.awaited() == {A}

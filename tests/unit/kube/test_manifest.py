@@ -229,7 +229,7 @@ def test_overlays_build_on_the_base(overlay, families, is_apart):
     [patch] = found["patches"]
     options = parse_options(["router"], {**yaml.safe_load(patch["patch"])["data"], "NODE_NAME": "n1"})
     settings = parse_settings(options.router_arguments(["7a:00:00:00:00:01"]), {})
-    assert (len(settings.ipalloc_range), settings.sleeve_apart) == (families, is_apart)
+    assert (len(settings.ipalloc_range), settings.standalone_sleeve) == (families, is_apart)
 
 
 def test_every_overlay_is_tried():

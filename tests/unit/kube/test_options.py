@@ -32,10 +32,10 @@ def test_environment_becomes_router_arguments():
     ) == ("n1", ["10.40.0.0/16"], 1400, 20, True, "a.local.")
     assert list(map(str, settings.direct_subnets)) == ["192.0.2.0/24"]
     assert settings.no_masq_local
-    assert not settings.sleeve_apart
+    assert not settings.standalone_sleeve
     assert parse_settings(
         parse_options(["router"], {**NODE, "SLEEVE_APART": "1"}).router_arguments(["7a:00:00:00:00:01"]), {}
-    ).sleeve_apart
+    ).standalone_sleeve
     assert not parse_settings(
         parse_options(["router"], {**NODE, "NO_MASQ_LOCAL": "0"}).router_arguments(["7a:00:00:00:00:01"]), {}
     ).no_masq_local

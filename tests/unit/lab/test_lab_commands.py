@@ -9,7 +9,7 @@ from weave.cli.app import weave
 from weave.errors import EnvironmentFailure, LocalError
 from weave.lab.lab import Lab
 from weave.lab.programs import DEMO_PROGRAMS, require_programs
-from weave.lab.state import HostState, LabProcess, LabState, locked
+from weave.lab.state import LabHost, LabProcess, LabState, locked
 
 
 @pytest.fixture
@@ -18,8 +18,8 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Lab:
     monkeypatch.setattr("weave.lab.state.LABS_DIR", tmp_path)
     (tmp_path / "lab").mkdir()
     with locked("lab") as state:
-        state.hosts["h1"] = HostState(1, [], None, ["web"])
-        state.hosts["h2"] = HostState(2, ["--password", "secret"], LabProcess(1, 1))
+        state.hosts["h1"] = LabHost(1, [], None, ["web"])
+        state.hosts["h2"] = LabHost(2, ["--password", "secret"], LabProcess(1, 1))
     return Lab()
 
 
@@ -81,7 +81,7 @@ def test_advice_names_the_lab_that_is_meant(lab: Lab) -> None:
 
 def test_hosts_of_different_clusters_are_not_peers() -> None:
     options = (["--cluster-name", "west"], ["--cluster-name=west"], ["--mtu=1400", "--cluster-name=east"], [])
-    state = LabState("lab", {f"h{number}": HostState(number, words) for number, words in enumerate(options, 1)})
+    state = LabState("lab", {f"h{number}": LabHost(number, words) for number, words in enumerate(options, 1)})
     assert [[peer.number for peer in state.peers_of(name)] for name in state.hosts] == [[2, 4], [1, 4], [4], [1, 2, 3]]
 
 

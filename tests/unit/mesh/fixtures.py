@@ -8,9 +8,18 @@ from random import Random
 from tests.sim.fakes import FakeSigner, FakeVerifier, identity_of
 from weave.mesh import messages
 from weave.mesh.core import MeshCore
-from weave.mesh.effects import Changed, Close, Commit, Deliver, Dial, Effect, PeersChanged, Send
+from weave.mesh.effects import (
+    ChannelChanged,
+    CloseConnection,
+    Commit,
+    Deliver,
+    Dial,
+    Effect,
+    PeersChanged,
+    SendOnConnection,
+)
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED
-from weave.mesh.gossip.entries import Entry, write_entry
+from weave.mesh.gossip.entries import GossipEntry, write_entry
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 from weave.names import PeerName
 
@@ -23,7 +32,7 @@ def name(number: int) -> PeerName:
 
 def entry(
     owner: int, key: bytes, version: int, value: bytes | None, *, channel: str = "dns", key_id: str = ""
-) -> Entry:
+) -> GossipEntry:
     who = name(owner)
     return write_entry(channel, who, key, version, value, FakeSigner(identity_of(who, key_id)))
 
@@ -95,7 +104,7 @@ class Wiring:
         if options.pop("collects", False):
             me = replace(me, features={COLLECTS_DEPARTED: True})
         core = MeshCore(
-            me=me,
+            local_peer=me,
             signer=FakeSigner(me.identity),
             verifier=FakeVerifier(),
             config=config,
@@ -168,9 +177,9 @@ class Wiring:
     def do(self, peer: Peer, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Send():
+                case SendOnConnection():
                     self._send(peer, effect)
-                case Changed():
+                case ChannelChanged():
                     peer.changes += [(effect.channel, c.owner, c.key, c.value) for c in effect.changes]
                 case Deliver():
                     peer.mail.append(effect)
@@ -184,16 +193,16 @@ class Wiring:
                             table[change.key] = change.value
                 case Dial():
                     peer.dialled.append(effect.target)
-                case Close():
-                    wire = self._wires.pop((id(peer), effect.conn), None)
+                case CloseConnection():
+                    wire = self._wires.pop((id(peer), effect.connection_id), None)
                     if wire is not None:
                         there, other = wire
                         self._post(there, other, messages.Disconnect("closed"))
 
-    def _send(self, peer: Peer, effect: Send) -> None:
+    def _send(self, peer: Peer, effect: SendOnConnection) -> None:
         peer.sent.append(effect.message)
-        peer.spoke.add(effect.conn)
-        wire = self._wires.get((id(peer), effect.conn))
+        peer.spoke.add(effect.connection_id)
+        wire = self._wires.get((id(peer), effect.connection_id))
         if wire is None or self.lose:
             return
         there, other = wire

@@ -41,7 +41,7 @@ def make_service(
     identity, uid = Identity.from_seed(seed or secrets.token_bytes(32)), secrets.randbits(63)
     port = port or free_port()
     core = MeshCore(
-        me=LocalPeer(
+        local_peer=LocalPeer(
             name=identity.public.name,
             identity=identity.public.encode(),
             nickname=nickname,

@@ -6,9 +6,9 @@ from tests.sim.fakes import FakeSigner, identity_of
 from tests.unit.mesh.fixtures import name
 from weave.errors import LocalError
 from weave.mesh import limits
-from weave.mesh.gossip.author import Author, Written
+from weave.mesh.gossip.author import Author, WriteResult
 from weave.mesh.gossip.channel import Channel
-from weave.mesh.gossip.entries import FLOOR_KEY
+from weave.mesh.gossip.entries import MIN_VERSION_KEY
 
 
 def author_of(channel: Channel, incarnation: int = 1) -> Author:
@@ -24,8 +24,8 @@ def test_versions_increase_and_start_with_the_incarnation() -> None:
 def test_writing_the_same_again_spreads_nothing() -> None:
     author = author_of(Channel("dns"))
     author.write(b"a", b"v")
-    assert author.write(b"a", b"v") == Written()
-    assert author.write(b"never there", None) == Written()
+    assert author.write(b"a", b"v") == WriteResult()
+    assert author.write(b"never there", None) == WriteResult()
 
 
 def test_tombstones_are_bounded_by_raising_the_floor() -> None:
@@ -36,7 +36,7 @@ def test_tombstones_are_bounded_by_raising_the_floor() -> None:
     for number in range(1000):
         spread += len(author.write(b"%d" % number, b"v").entries)
         spread += len(author.write(b"%d" % number, None).entries)
-    held = channel.held(name(1))
+    held = channel.entries_of(name(1))
     assert held is not None
     assert held.tombstones <= limits.MIN_TOMBSTONES
     assert [change.key for change in channel.changes()] == [b"stays"]
@@ -48,9 +48,9 @@ def test_replica_follows_a_raised_floor_without_a_gap() -> None:
     author = author_of(here)
     for each in author.write(b"stays", b"v").entries:
         there.put(each)
-    reported = [change for each in author.raise_floor().entries for change in there.put(each).changes]
+    reported = [change for each in author.raise_min_version().entries for change in there.put(each).changes]
     assert reported == []
-    assert there.held(name(1)) == here.held(name(1))
+    assert there.entries_of(name(1)) == here.entries_of(name(1))
 
 
 def test_sweep_removes_entries_of_previous_processes_only() -> None:
@@ -61,21 +61,21 @@ def test_sweep_removes_entries_of_previous_processes_only() -> None:
     for each in [*author.write(b"new", b"v").entries, *author.sweep().entries]:
         replica.put(each)
     assert [change.key for change in replica.changes()] == [b"new"]
-    assert author.sweep() == Written()
+    assert author.sweep() == WriteResult()
 
 
 def test_entries_are_rewritten_above_foreign_versions() -> None:
     author = author_of(Channel("dns"))
     author.write(b"mine", b"v")
     author.bump_incarnation(9 << 32)
-    updates = author.raise_floor().entries
-    assert [each.key for each in updates] == [b"mine", FLOOR_KEY]
+    updates = author.raise_min_version().entries
+    assert [each.key for each in updates] == [b"mine", MIN_VERSION_KEY]
     assert all(each.version > 9 << 32 for each in updates)
 
 
 @pytest.mark.parametrize(
     ("key", "value"),
-    [(FLOOR_KEY, b"v"), (b"k" * (limits.MAX_KEY_BYTES + 1), b"v"), (b"k", b"v" * (limits.MAX_VALUE_BYTES + 1))],
+    [(MIN_VERSION_KEY, b"v"), (b"k" * (limits.MAX_KEY_BYTES + 1), b"v"), (b"k", b"v" * (limits.MAX_VALUE_BYTES + 1))],
 )
 def test_invalid_entry_is_rejected_locally(key: bytes, value: bytes) -> None:
     with pytest.raises(LocalError):
@@ -103,7 +103,7 @@ def test_withdrawn_entries_free_the_quota() -> None:
         for number in range(1000):
             author.write(b"%d" % number, b"v")
             author.write(b"%d" % number, None)
-        held = channel.held(name(1))
+        held = channel.entries_of(name(1))
     assert held is not None
     assert len(held.entries) <= 400
 
@@ -114,4 +114,4 @@ def test_keys_that_a_floor_removed_are_named() -> None:
     author.write(b"stays", b"v")
     author.write(b"gone", b"v")
     author.write(b"gone", None)
-    assert author.raise_floor().dropped == (b"gone",)
+    assert author.raise_min_version().dropped == (b"gone",)

@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 from tests.unit.mesh.fixtures import entry, name
 from weave.mesh import limits
 from weave.mesh.gossip.channel import Channel
-from weave.mesh.gossip.entries import FLOOR_KEY, Entry
+from weave.mesh.gossip.entries import MIN_VERSION_KEY, GossipEntry
 
 ALL_PEERS = frozenset(map(name, range(4)))
 
 
-def entries() -> st.SearchStrategy[Entry]:
+def entries() -> st.SearchStrategy[GossipEntry]:
     plain = st.builds(
         entry,
         st.integers(0, 3),
@@ -20,11 +20,11 @@ def entries() -> st.SearchStrategy[Entry]:
         st.integers(1, 12),
         st.one_of(st.none(), st.sampled_from([b"x", b"y"])),
     )
-    floors = st.builds(entry, st.integers(0, 3), st.just(FLOOR_KEY), st.integers(1, 12), st.just(b""))
+    floors = st.builds(entry, st.integers(0, 3), st.just(MIN_VERSION_KEY), st.integers(1, 12), st.just(b""))
     return st.one_of(plain, plain, floors)
 
 
-def merged(*parts: list[Entry]) -> Channel:
+def merged(*parts: list[GossipEntry]) -> Channel:
     channel = Channel("dns")
     channel.cover(ALL_PEERS)
     for part in parts:
@@ -43,7 +43,7 @@ def state(channel: Channel) -> dict[object, object]:
 
 @pytest.mark.slow
 @given(st.lists(entries(), max_size=20), st.lists(entries(), max_size=20))
-def test_merge_is_commutative(left: list[Entry], right: list[Entry]) -> None:
+def test_merge_is_commutative(left: list[GossipEntry], right: list[GossipEntry]) -> None:
     one, other = merged(left, right), merged(right, left)
     assert state(one) == state(other)
     assert one.root == other.root
@@ -51,7 +51,7 @@ def test_merge_is_commutative(left: list[Entry], right: list[Entry]) -> None:
 
 @pytest.mark.slow
 @given(st.lists(entries(), max_size=20), st.randoms(use_true_random=False))
-def test_merge_does_not_depend_on_order_or_grouping(parts: list[Entry], rng: object) -> None:
+def test_merge_does_not_depend_on_order_or_grouping(parts: list[GossipEntry], rng: object) -> None:
     shuffled = list(parts)
     rng.shuffle(shuffled)  # type: ignore[attr-defined]
     assert state(merged(parts)) == state(merged(shuffled))
@@ -59,7 +59,7 @@ def test_merge_does_not_depend_on_order_or_grouping(parts: list[Entry], rng: obj
 
 @pytest.mark.slow
 @given(st.lists(entries(), max_size=20))
-def test_merge_is_idempotent_and_reports_each_change_once(parts: list[Entry]) -> None:
+def test_merge_is_idempotent_and_reports_each_change_once(parts: list[GossipEntry]) -> None:
     channel = merged(parts)
     root = channel.root
     for each in [held for owned in list(channel.owners.values()) for held in list(owned.entries.values())]:
@@ -69,7 +69,7 @@ def test_merge_is_idempotent_and_reports_each_change_once(parts: list[Entry]) ->
 
 @pytest.mark.slow
 @given(st.lists(entries(), max_size=30))
-def test_reported_changes_add_up_to_the_state(parts: list[Entry]) -> None:
+def test_reported_changes_add_up_to_the_state(parts: list[GossipEntry]) -> None:
     channel = merged()
     believed: dict[object, bytes] = {}
     for each in parts:
@@ -83,7 +83,7 @@ def test_reported_changes_add_up_to_the_state(parts: list[Entry]) -> None:
 
 @pytest.mark.slow
 @given(st.lists(entries(), max_size=30))
-def test_hashes_equal_those_computed_from_scratch(parts: list[Entry]) -> None:
+def test_hashes_equal_those_computed_from_scratch(parts: list[GossipEntry]) -> None:
     channel = merged(parts)
     digest = 0
     for owned in channel.owners.values():
@@ -100,7 +100,7 @@ def test_hashes_equal_those_computed_from_scratch(parts: list[Entry]) -> None:
 
 @pytest.mark.slow
 @given(st.lists(entries(), max_size=30))
-def test_is_new_agrees_with_put(parts: list[Entry]) -> None:
+def test_is_new_agrees_with_put(parts: list[GossipEntry]) -> None:
     channel = merged()
     for each in parts:
         assert channel.is_new(each) == channel.put(each).is_new
@@ -131,7 +131,7 @@ def test_tombstone_of_an_unknown_key_is_kept_but_not_reported() -> None:
 
 def test_floor_removes_entries_that_are_not_above_it() -> None:
     channel = merged([entry(1, b"a", 3, b"x"), entry(1, b"b", 5, b"y"), entry(2, b"a", 1, b"z")])
-    reported = channel.put(entry(1, FLOOR_KEY, 4, b""))
+    reported = channel.put(entry(1, MIN_VERSION_KEY, 4, b""))
     assert [(change.key, change.value) for change in reported.changes] == [(b"a", None)]
     assert not channel.put(entry(1, b"c", 4, b"late")).is_new
 
@@ -139,16 +139,16 @@ def test_floor_removes_entries_that_are_not_above_it() -> None:
 def test_rewrite_above_the_floor_is_not_reported_as_a_change() -> None:
     channel = merged([entry(1, b"a", 3, b"x")])
     assert channel.put(entry(1, b"a", 9, b"x")).changes == ()
-    assert channel.put(entry(1, FLOOR_KEY, 8, b"")).changes == ()
+    assert channel.put(entry(1, MIN_VERSION_KEY, 8, b"")).changes == ()
 
 
 def test_floor_with_a_value_is_refused() -> None:
-    assert merged().put(entry(1, FLOOR_KEY, 4, b"what")).refused == "malformed floor"
+    assert merged().put(entry(1, MIN_VERSION_KEY, 4, b"what")).refused == "malformed floor"
 
 
 def test_floor_comes_last_of_what_is_sent() -> None:
-    channel = merged([entry(1, FLOOR_KEY, 4, b""), entry(1, b"a", 5, b"x"), entry(1, b"b", 6, b"x")])
-    assert [each.key for each in channel.after(name(1), 0)] == [b"a", b"b", FLOOR_KEY]
+    channel = merged([entry(1, MIN_VERSION_KEY, 4, b""), entry(1, b"a", 5, b"x"), entry(1, b"b", 6, b"x")])
+    assert [each.key for each in channel.after(name(1), 0)] == [b"a", b"b", MIN_VERSION_KEY]
 
 
 def test_unreachable_owners_are_not_hashed_but_kept() -> None:

@@ -32,7 +32,7 @@ def test_what_is_withdrawn_makes_room() -> None:
     channel = filled()
     assert channel.put(entry(1, b"0", 9, None)).is_new
     assert channel.put(entry(1, b"more", 10, b"x" * 400)).is_new
-    held = channel.held(name(1))
+    held = channel.entries_of(name(1))
     assert held is not None
     assert held.size == sum(each.size for each in held.entries.values())
 

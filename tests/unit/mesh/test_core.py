@@ -10,7 +10,7 @@ from weave.errors import LocalError
 from weave.mesh import limits, messages
 from weave.mesh.core import DUPLICATE_CONNECTION
 from weave.mesh.gossip import rows
-from weave.mesh.gossip.entries import Entry, write_entry
+from weave.mesh.gossip.entries import GossipEntry, write_entry
 from weave.mesh.peers import RemotePeer
 from weave.mesh.routing import topology
 from weave.mesh.routing.topology import LinkRecord
@@ -146,7 +146,7 @@ def test_unicast_in_a_loop_ends() -> None:
 
 def test_peer_without_a_path_is_unreachable_at_once() -> None:
     wiring, peers = chain()
-    conn = peers[1].core.connections()[1].conn
+    conn = peers[1].core.connections()[1].connection_id
     wiring.disconnect(peers[1], conn)
     wiring.run(0.5)
     assert peers[0].core.reachable() == {name(1), name(2)}
@@ -169,7 +169,7 @@ def test_unreachable_peer_is_kept_and_then_forgotten() -> None:
     wiring, peers = chain()
     wiring.publish(peers[2], "dns", b"k", b"v")
     wiring.run(1)
-    wiring.disconnect(peers[1], peers[1].core.connections()[1].conn)
+    wiring.disconnect(peers[1], peers[1].core.connections()[1].connection_id)
     wiring.run(limits.FORGET_AFTER_S - 10)
     assert peers[0].delivered("dns") == {(name(3), b"k"): b"v"}
     wiring.run(limits.FORGET_CHECK_S + 20)
@@ -184,7 +184,7 @@ def test_entries_of_the_unreachable_are_not_gossiped_unless_durable() -> None:
     wiring.publish(peers[2], "dns", b"k", b"v")
     wiring.publish(peers[2], "ipam", b"k", b"v")
     wiring.run(1)
-    wiring.disconnect(peers[1], peers[1].core.connections()[1].conn)
+    wiring.disconnect(peers[1], peers[1].core.connections()[1].connection_id)
     wiring.run(1)
     newcomer = wiring.add(4)
     wiring.connect(newcomer, peers[0])
@@ -195,7 +195,7 @@ def test_entries_of_the_unreachable_are_not_gossiped_unless_durable() -> None:
 
 def test_returning_peer_syncs_its_updates() -> None:
     wiring, peers = chain()
-    wiring.disconnect(peers[1], peers[1].core.connections()[1].conn)
+    wiring.disconnect(peers[1], peers[1].core.connections()[1].connection_id)
     wiring.publish(peers[2], "dns", b"k", b"v")
     wiring.publish(peers[0], "dns", b"k", b"v")
     wiring.run(30)
@@ -234,7 +234,7 @@ def test_duplicate_connections_become_one_at_both_ends() -> None:
     wiring, one, two, first = pair()
     wiring.connect(two, one)
     wiring.run(1)
-    assert [view.conn for view in one.core.connections()] == [first]
+    assert [view.connection_id for view in one.core.connections()] == [first]
     assert len(two.core.connections()) == 1
     assert messages.Disconnect(DUPLICATE_CONNECTION) in one.sent
 
@@ -245,7 +245,7 @@ def test_a_connection_that_the_peer_has_given_up_is_replaced_soon() -> None:
     wiring.silence(one, first)
     _, second = wiring.connect(two, one)
     wiring.run(limits.ABANDONED_AFTER_S + 0.1)
-    assert [view.conn for view in one.core.connections()] == [second]
+    assert [view.connection_id for view in one.core.connections()] == [second]
 
 
 def test_duplicate_connection_may_disconnect_concurrently() -> None:
@@ -256,7 +256,7 @@ def test_duplicate_connection_may_disconnect_concurrently() -> None:
     wiring.run(0.1)
     wiring.inject(one, first, messages.Heartbeat(1, 0, 0, ()))
     wiring.inject(one, second, messages.Disconnect("no longer needed"))
-    assert [each.conn for each in one.core.connections()] == [first]
+    assert [each.connection_id for each in one.core.connections()] == [first]
 
 
 def test_connections_per_peer_are_limited() -> None:
@@ -275,7 +275,7 @@ def test_replacement_of_a_dead_connection_stays_up() -> None:
     second, _ = wiring.connect(two, one)
     wiring.run(limits.DEAD_AFTER_S + 3)
     assert len(one.core.connections()) == len(two.core.connections()) == 1
-    assert one.core.connections()[0].conn != first
+    assert one.core.connections()[0].connection_id != first
     assert second
 
 
@@ -286,7 +286,7 @@ def test_connection_to_a_previous_process_is_replaced() -> None:
     wiring.peers.remove(two)
     reborn = wiring.add(2, incarnation=2, uid=7)
     wiring.connect(reborn, one)
-    assert [view.conn for view in one.core.connections()] != [first]
+    assert [view.connection_id for view in one.core.connections()] != [first]
     wiring.run(limits.FLOOR_DELAY_S + 1)
     assert one.delivered("dns") == {}
     assert reborn.core.warnings() == []
@@ -344,7 +344,7 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
     wiring, one, two, conn = pair()
     forged = entry(2, b"forged", 99 << 32, b"v", key_id="another key")
     good = write_entry("dns", name(2), b"good", 9 << 32, b"v", FakeSigner(two.me.identity))
-    wiring.inject(one, conn, messages.Delta("dns", (messages.Group(name(2), two.me.identity, (forged, good)),)))
+    wiring.inject(one, conn, messages.Delta("dns", (messages.EntryGroup(name(2), two.me.identity, (forged, good)),)))
     assert one.delivered("dns") == {(name(2), b"good"): b"v"}
     assert one.core.refused["bad signature"] == 1
     assert one.core.connections()
@@ -361,7 +361,7 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
 def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> None:
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(2), b"k", 99 << 32, b"v", FakeSigner(identity))
-    wiring.inject(one, conn, messages.Delta("dns", (messages.Group(name(2), identity, (forged,)),)))
+    wiring.inject(one, conn, messages.Delta("dns", (messages.EntryGroup(name(2), identity, (forged,)),)))
     assert one.core.refused[reason] == 1
     assert one.delivered("dns") == {}
 
@@ -373,14 +373,14 @@ def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> Non
 def test_unknown_owner_must_prove_its_name(identity: bytes, reason: str) -> None:
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(7), b"k", 1 << 32, b"v", FakeSigner(identity))
-    wiring.inject(one, conn, messages.Delta("dns", (messages.Group(name(7), identity, (forged,)),)))
+    wiring.inject(one, conn, messages.Delta("dns", (messages.EntryGroup(name(7), identity, (forged,)),)))
     assert one.core.refused[reason] == 1
 
 
 def test_identity_that_signed_nothing_is_not_held() -> None:
     wiring, one, _, conn = pair()
-    forged = Entry(name(9), b"k", 1 << 32, b"v", b"no signature")
-    delta = messages.Delta("dns", (messages.Group(name(9), identity_of(name(9)), (forged,)),))
+    forged = GossipEntry(name(9), b"k", 1 << 32, b"v", b"no signature")
+    delta = messages.Delta("dns", (messages.EntryGroup(name(9), identity_of(name(9)), (forged,)),))
     wiring.inject(one, conn, delta)
     assert one.core.refused["bad signature"] == 1
     assert one.core.identity_of(name(9)) is None
@@ -402,7 +402,7 @@ def test_identity_of_a_connection_that_came_to_nothing_is_forgotten() -> None:
 def test_entry_of_one_channel_does_not_pass_in_another() -> None:
     wiring, one, two, conn = pair()
     dns = write_entry("dns", name(2), b"k", 9 << 32, b"v", FakeSigner(two.me.identity))
-    wiring.inject(one, conn, messages.Delta("ipam", (messages.Group(name(2), two.me.identity, (dns,)),)))
+    wiring.inject(one, conn, messages.Delta("ipam", (messages.EntryGroup(name(2), two.me.identity, (dns,)),)))
     assert one.delivered("ipam") == {}
 
 
@@ -410,7 +410,7 @@ def test_unknown_channels_and_messages_are_skipped() -> None:
     wiring, one, _two, conn = pair()
     wiring.inject(one, conn, messages.Delta("later", (), None))
     wiring.inject(one, conn, messages.Digest("later", (0,) * limits.DIGEST_BUCKETS))
-    wiring.inject(one, conn, messages.Unknown(99))
+    wiring.inject(one, conn, messages.UnknownMessage(99))
     assert one.core.refused["message of a later version"] == 1
     wiring.run(10)
     assert len(one.core.connections()) == 1
@@ -420,7 +420,7 @@ def test_bad_topology_record_is_refused_and_the_peer_stays() -> None:
     wiring, one, two, conn = pair()
     signer = FakeSigner(two.me.identity)
     bad = write_entry("topology", name(2), b"peer", 9 << 32, b"\xc1", signer)
-    wiring.inject(one, conn, messages.Delta("topology", (messages.Group(name(2), two.me.identity, (bad,)),)))
+    wiring.inject(one, conn, messages.Delta("topology", (messages.EntryGroup(name(2), two.me.identity, (bad,)),)))
     assert one.core.refused["malformed peer record"] == 1
     wiring.run(12)
     assert one.core.is_reachable(name(2))

@@ -42,7 +42,7 @@ class GossipMachine(RuleBasedStateMachine):
     def disconnect(self, number: int, which: int) -> None:
         views = self.peers[number].core.connections()
         if views:
-            self.wiring.disconnect(self.peers[number], views[which % len(views)].conn)
+            self.wiring.disconnect(self.peers[number], views[which % len(views)].connection_id)
 
     @rule(seconds=st.sampled_from([0.01, 0.1, 1.0, 4.0]))
     def let_time_pass(self, seconds: float) -> None:
@@ -63,7 +63,7 @@ class GossipMachine(RuleBasedStateMachine):
         """A new life keeps its durable entries and loses the others."""
         old = self.peers[number]
         for view in old.core.connections():
-            self.wiring.disconnect(old, view.conn)
+            self.wiring.disconnect(old, view.connection_id)
         self.wiring.peers.remove(old)
         self.incarnations[number] += 1
         new = self.wiring.add(

@@ -6,7 +6,17 @@ from tests.fuzz.targets.messages import EXAMPLES
 from tests.unit.mesh.fixtures import entry, name
 from weave import wire
 from weave.mesh import limits
-from weave.mesh.messages import Delta, Group, Heartbeat, Message, Unknown, decode, encode, pieces, size_of
+from weave.mesh.messages import (
+    Delta,
+    EntryGroup,
+    Heartbeat,
+    Message,
+    UnknownMessage,
+    decode,
+    encode,
+    size_of,
+    split_delta,
+)
 from weave.wire import WireError
 
 
@@ -36,7 +46,7 @@ def test_estimated_size_is_about_right(message: Message) -> None:
 
 
 def test_message_of_a_later_version_is_unknown() -> None:
-    assert decode(wire.pack([99, "whatever", 3])) == Unknown(99)
+    assert decode(wire.pack([99, "whatever", 3])) == UnknownMessage(99)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +78,7 @@ def test_malformed_message_is_refused(fields: wire.Plain) -> None:
 
 def test_bad_entry_does_not_cost_the_good_ones_beside_it() -> None:
     good = entry(1, b"k", 3, b"v")
-    fields = wire.unpack(encode(Delta("dns", (Group(name(1), b"identity", (good,)),))))
+    fields = wire.unpack(encode(Delta("dns", (EntryGroup(name(1), b"identity", (good,)),))))
     assert isinstance(fields, list)
     fields[2][0][2] += [[b"k", -1, b"v", b"s"], "nonsense", [b"k"], [b"k" * 1000, 1, b"", b""]]
     fields[2].append([b"short", b"identity", []])
@@ -80,7 +90,7 @@ def test_bad_entry_does_not_cost_the_good_ones_beside_it() -> None:
 
 def test_oversized_value_is_refused_alone() -> None:
     big = entry(1, b"k", 3, b"v" * (limits.MAX_VALUE_BYTES + 1))
-    delta = decode(encode(Delta("dns", (Group(name(1), b"identity", (big, entry(1, b"l", 4, b"v"))),))))
+    delta = decode(encode(Delta("dns", (EntryGroup(name(1), b"identity", (big, entry(1, b"l", 4, b"v"))),))))
     assert isinstance(delta, Delta)
     assert [each.key for each in delta.groups[0].entries] == [b"l"]
 
@@ -93,14 +103,14 @@ def test_heartbeat_is_small() -> None:
 def test_a_large_delta_is_merged_in_pieces_of_bounded_size() -> None:
     """No name is answered while a piece is merged: so much of one does not depend on how much gossip comes."""
     groups = tuple(
-        Group(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
+        EntryGroup(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
         for owner, count in ((1, 100), (2, 1), (3, 1), (4, 40))
     )
-    found = list(pieces(Delta("dns", groups, 42, 3)))
+    found = list(split_delta(Delta("dns", groups, 42, 3)))
     sizes = [sum(len(group.entries) for group in piece.groups) for piece in found]
     assert max(sizes) == limits.MERGE_BATCH_SIZE
     assert [each for piece in found for group in piece.groups for each in group.entries] == [
         each for group in groups for each in group.entries
     ]
     assert [(piece.root, piece.malformed) for piece in found] == [(None, 0)] * (len(found) - 1) + [(42, 3)]
-    assert list(pieces(Delta("dns", (), 42))) == [Delta("dns", (), 42)]
+    assert list(split_delta(Delta("dns", (), 42))) == [Delta("dns", (), 42)]

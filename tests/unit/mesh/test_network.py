@@ -4,7 +4,7 @@ from random import Random
 
 from weave import wire
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.routing.network import Memo, Network
+from weave.mesh.routing.network import MeshNetwork, RouteCache
 from weave.mesh.routing.topology import LINKS_KEY, PEER_KEY, LinkRecord, encode_links
 from weave.names import PeerName
 
@@ -20,7 +20,7 @@ def links(peers: list[PeerName]) -> tuple[LinkRecord, ...]:
 
 
 def test_a_change_of_one_peer_rebuilds_only_its_view() -> None:
-    network = Network(ME, Memo())
+    network = MeshNetwork(ME, RouteCache())
     network.apply([record(name, "host") for name in NAMES])
     before = network.peers()
     network.apply([ChannelChange(OTHERS[0], LINKS_KEY, encode_links(links([ME])))])
@@ -28,7 +28,7 @@ def test_a_change_of_one_peer_rebuilds_only_its_view() -> None:
 
 
 def test_cached_views_equal_new_views_after_any_change() -> None:
-    random, network = Random(1), Network(ME, Memo())
+    random, network = Random(1), MeshNetwork(ME, RouteCache())
     for _ in range(300):
         owner, linked = random.choice(OTHERS), links(random.sample(NAMES, random.randrange(4)))
         match random.randrange(4):

@@ -2,7 +2,7 @@
 
 from tests.unit.mesh.fixtures import entry, name
 from weave.mesh import limits
-from weave.mesh.gossip.entries import FLOOR_KEY
+from weave.mesh.gossip.entries import MIN_VERSION_KEY
 from weave.mesh.gossip.outbox import Outbox
 from weave.mesh.messages import encode
 from weave.names import PeerName
@@ -28,8 +28,8 @@ def test_a_newer_version_takes_the_place_of_an_older_one() -> None:
 
 def test_entries_leave_in_the_order_of_writing_but_the_floor_last() -> None:
     outbox = Outbox()
-    outbox.add("dns", [entry(1, FLOOR_KEY, 5, b""), entry(1, b"b", 7, b"v"), entry(1, b"a", 6, b"v")])
-    assert drain(outbox) == [(b"a", 6), (b"b", 7), (FLOOR_KEY, 5)]
+    outbox.add("dns", [entry(1, MIN_VERSION_KEY, 5, b""), entry(1, b"b", 7, b"v"), entry(1, b"a", 6, b"v")])
+    assert drain(outbox) == [(b"a", 6), (b"b", 7), (MIN_VERSION_KEY, 5)]
 
 
 def test_large_gossip_is_split_into_messages_of_bounded_size() -> None:

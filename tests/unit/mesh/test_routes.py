@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.mesh.fixtures import name
-from weave.mesh.routing.routes import EMPTY, Graph, Recent
+from weave.mesh.routing.routes import EMPTY, Graph, LruCache
 from weave.names import PeerName
 
 Edges = set[tuple[int, int]]
@@ -123,7 +123,7 @@ def test_graph_that_followed_changes_equals_one_built_at_once(steps: list[Edges]
 
 def test_memo_forgets_what_was_used_least_recently() -> None:
     made: list[int] = []
-    memo: Recent[int, int] = Recent(2)
+    memo: LruCache[int, int] = LruCache(2)
     for key in (1, 2, 1, 3, 1, 2):
         assert memo.get(key, lambda key=key: made.append(key) or key) == key  # type: ignore[misc]
     assert made == [1, 2, 3, 2]

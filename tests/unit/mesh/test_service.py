@@ -41,7 +41,7 @@ async def test_connection_has_tcp_keepalive():
     async with linked() as (a, b):
         for service in (a, b):
             [view] = service.core.connections()
-            kept = service.link(view.conn).stream
+            kept = service.link(view.connection_id).stream
             assert kept.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
             assert kept.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == limits.KEEPALIVE_IDLE_S
 
@@ -49,7 +49,7 @@ async def test_connection_has_tcp_keepalive():
 async def test_silence_of_a_host_is_that_of_its_kernel():
     async with linked() as (a, b):
         [view] = a.core.connections()
-        link = a.link(view.conn)
+        link = a.link(view.connection_id)
         await until(lambda: link.silence_s() > 0.1)
         sent_at = trio.current_time()
         b.publish("dns", b"key", b"value")
@@ -72,8 +72,8 @@ async def test_wrong_password_shows_the_same_reason_on_both_ends():
     async with running(a, b):
         b.connect([address_of(a)])
         await until(lambda: a.inbound_refusals and b.core.targets()[0].info)
-        assert Reason.WRONG_PASSWORD.sentence in a.inbound_refusals[0].reason
-        assert Reason.WRONG_PASSWORD.sentence in b.core.targets()[0].info
+        assert Reason.WRONG_PASSWORD.message in a.inbound_refusals[0].reason
+        assert Reason.WRONG_PASSWORD.message in b.core.targets()[0].info
 
 
 async def test_a_copied_disk_is_refused_and_named():
@@ -82,7 +82,7 @@ async def test_a_copied_disk_is_refused_and_named():
     async with running(a, b):
         b.connect([address_of(a)])
         await until(lambda: a.inbound_refusals and b.core.has_clone())
-        assert Reason.CLONED_IDENTITY.sentence in a.inbound_refusals[0].reason
+        assert Reason.CLONED_IDENTITY.message in a.inbound_refusals[0].reason
         assert a.core.has_clone()
 
 

@@ -8,7 +8,7 @@ import pytest
 from weave.addresses import ip_address, ip_network
 from weave.npc.endpoints import HOST, MeshHost, RouterEndpoint
 from weave.npc.explain.unmatched import ineffective_peers
-from weave.npc.placement import Mode, Placement
+from weave.npc.placement import Placement, PodSource
 from weave.npc.policy.domains import matches_domain, parse_name_pattern
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.fail_closed import FailClosed
@@ -68,7 +68,7 @@ def cluster(**spec: Any) -> ClusterSnapshot:
     ]
     bridge = RouterEndpoint("mac", HOST, (ip_address(ENDS["remote bridge"]),), False, "h2", peer="p2")
     known = with_implied_namespaces(gather([parse(one) for one in objects]))
-    return Placement(Mode.KUBERNETES).place(known, [bridge], hosts).cluster
+    return Placement(PodSource.KUBERNETES).place(known, [bridge], hosts).cluster
 
 
 def reachable(known: ClusterSnapshot, protocol: Protocol | None = Protocol.TCP, port: int = 80) -> set[str]:

@@ -10,12 +10,12 @@ from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.errors import EnvironmentFailure
 from weave.nft.hooks import OWN, STEERING
 from weave.npc import controller as controller_module
-from weave.npc.controller import MAX_BACKOFF_S, Controller
+from weave.npc.controller import MAX_BACKOFF_S, PolicyController
 from weave.npc.kernel import enforcer as enforcer_module
 from weave.npc.kernel.enforcer import POLL_INTERVAL_S, Enforcer, EnforcerOptions
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.metrics import exposition
-from weave.npc.placement import Mode
+from weave.npc.placement import PodSource
 from weave.npc.source.store import SourceSynced
 
 
@@ -60,12 +60,12 @@ def kernel(monkeypatch):
     return made
 
 
-def start(nursery, kernel, path, mode=Mode.KUBERNETES):
-    made = Controller(
+def start(nursery, kernel, path, mode=PodSource.KUBERNETES):
+    made = PolicyController(
         OnePolicy(),
         path / "router",
         mode,
-        cast(Kernel, kernel),
+        cast(PolicyNetlink, kernel),
         EnforcerOptions(),
         http_directory=path,
         domains_file=path / "domains",
@@ -83,7 +83,7 @@ async def test_first_load_removes_the_http_tables_of_a_previous_process(kernel, 
 
 async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, tmp_path, autojump_clock):
     kernel.is_flushed = False
-    controller = start(nursery, kernel, tmp_path, Mode.CONTAINERS)
+    controller = start(nursery, kernel, tmp_path, PodSource.CONTAINERS)
     controller.endpoint_store.is_complete = False
     await trio.sleep(1)
     assert (controller.is_ready, kernel.loads) == (False, 0)

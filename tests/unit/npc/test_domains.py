@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.npc.domains.message import Resolution, read_resolution
-from weave.npc.domains.packets import TCP, UDP, read_packet, ready
+from weave.npc.domains.packets import TCP, UDP, for_reinjection, read_packet
 from weave.npc.domains.streams import Streams
 from weave.npc.policy.domains import patterns_of
 
@@ -83,7 +83,7 @@ def packet(protocol, payload, version=4, sequence=7, flags=0x18):
 def checksum_is_right(data):
     """Sum up as a receiver does."""
     found = read_packet(data)
-    body = data[found.transport_at :]
+    body = data[found.transport_offset :]
     covered = found.addresses + pack(">II", found.protocol, len(body)) + body + bytes(len(body) % 2)
     total = sum(unpack(f">{len(covered) // 2}H", covered))
     while total >> 16:
@@ -95,7 +95,7 @@ def checksum_is_right(data):
 @pytest.mark.parametrize("protocol", [UDP, TCP])
 @pytest.mark.parametrize("size", [31, 500])
 def test_a_packet_is_sent_as_it_was_with_its_checksum(version, protocol, size):
-    [sent] = ready(packet(protocol, bytes(range(31)) * (size // 31), version), 1280)
+    [sent] = for_reinjection(packet(protocol, bytes(range(31)) * (size // 31), version), 1280)
     assert checksum_is_right(sent)
     assert read_packet(sent).payload == bytes(range(31)) * (size // 31)
 
@@ -103,7 +103,7 @@ def test_a_packet_is_sent_as_it_was_with_its_checksum(version, protocol, size):
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_long_segment_is_cut(version):
     whole = bytes(range(250)) * 20
-    sent = [read_packet(data) for data in ready(packet(TCP, whole, version), 1280)]
+    sent = [read_packet(data) for data in for_reinjection(packet(TCP, whole, version), 1280)]
     assert all(len(one.data) <= 1280 and checksum_is_right(one.data) for one in sent)
     assert b"".join(one.payload for one in sent) == whole
     assert [one.sequence - 7 for one in sent] == [sum(len(one.payload) for one in sent[:at]) for at in range(len(sent))]
@@ -111,7 +111,7 @@ def test_a_long_segment_is_cut(version):
 
 def test_a_long_datagram_sends_its_receiver_to_tcp():
     message = reply("a.org", *(("a.org", A(f"192.0.2.{number}"), 60) for number in range(200)))
-    [sent] = ready(packet(UDP, message), 1280)
+    [sent] = for_reinjection(packet(UDP, message), 1280)
     answer = DNSRecord.parse(read_packet(sent).payload)
     assert (answer.header.tc, len(answer.rr), str(answer.q.qname)) == (1, 0, "a.org.")
     assert checksum_is_right(sent)

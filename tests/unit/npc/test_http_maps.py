@@ -251,7 +251,7 @@ def test_clients_with_the_whole_port_need_no_proxy() -> None:
     servers = plan_requests(known, LOCAL).servers
     for family, address in enumerate(PODS["server"].addresses):
         server = servers[address, 80]
-        assert server.free == (str(PODS["other"].addresses[family]),)
+        assert server.unfiltered == (str(PODS["other"].addresses[family]),)
         assert server.policies == "x/cilium:p"
 
 
@@ -294,6 +294,6 @@ def test_the_address_of_the_host_may_send_no_more_than_others_outside() -> None:
         ]
     )
     plan = plan_requests(known, LocalPods(LOCAL.pods, frozenset([host])))
-    free = plan.servers[SERVER, 80].free
+    free = plan.servers[SERVER, 80].unfiltered
     assert free == ("10.0.0.0-10.0.0.98", "10.0.0.100-10.0.0.255")
     assert plan.clients[ip_network(host)] == plan.clients[ip_network("0.0.0.0/0")]

@@ -6,7 +6,7 @@ import pytest
 
 from weave.npc.domains import addresses as addresses_module
 from weave.npc.domains.addresses import GRACE_S, RECHECK_S, ResolvedAddresses
-from weave.npc.domains.journal import SPARE_LINES, Journal
+from weave.npc.domains.journal import SPARE_LINES, AddressJournal
 from weave.npc.domains.message import Resolution
 
 A, B, V6 = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
@@ -110,7 +110,7 @@ def test_kernel_sets_add_nothing_to_a_complete_cache():
 
 def journalled(path):
     cache = cache_for("a.org b.org")
-    journal = Journal(path, cache, b"boot")
+    journal = AddressJournal(path, cache, b"boot")
     journal.append(learn(cache, "a.org", A, ttl_s=3600).records)
     journal.append(learn(cache, "b.org", B, V6).records)
     return cache, journal
@@ -118,7 +118,7 @@ def journalled(path):
 
 def restarted(path, boot_id=b"boot"):
     cache = cache_for("a.org b.org")
-    Journal(path, cache, boot_id).load()
+    AddressJournal(path, cache, boot_id).load()
     return cache
 
 

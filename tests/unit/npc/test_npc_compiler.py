@@ -113,7 +113,7 @@ def test_applying_a_diff_yields_the_new_ruleset(old: ClusterSnapshot, new: Clust
     before, after = compiled(old), compiled(new)
     change = difference(before, after)
     assert difference(before, compiled(old)).empty
-    kept = {name: chain for name, chain in before.chains.items() if name not in change.dead_chains}
+    kept = {name: chain for name, chain in before.chains.items() if name not in change.removed_chains}
     assert {**kept, **change.chains} == dict(after.chains)
     held = {(name, key) for name, found in before.sets.items() for key in found.elements}
     held |= {(name, key) for name, found in change.sets.items() for key in found.elements}
@@ -123,7 +123,7 @@ def test_applying_a_diff_yields_the_new_ruleset(old: ClusterSnapshot, new: Clust
     assert wanted <= held
     assert {
         name for name, _ in held - wanted if name.startswith(("pods", "port", "nodes", "block", "backends"))
-    } <= set(change.dead_sets)
+    } <= set(change.removed_sets)
 
 
 @pytest.mark.slow
@@ -244,7 +244,7 @@ def test_untrusted_names_cannot_inject_nft_syntax() -> None:
         {Key(evil, "a"): Pod(evil, "a", {evil: evil}, (OUTSIDE[0],))},
         policies={Key(evil, evil): own, Key(evil, "other"): shared},
     )
-    assert evil[:5] not in full_text(compiled(cluster), bridge="weave", ports="vethwe", multicast=True)
+    assert evil[:5] not in full_text(compiled(cluster), bridge="weave", port_prefix="vethwe", multicast=True)
 
 
 def test_denial_reason_names_the_isolating_policies() -> None:

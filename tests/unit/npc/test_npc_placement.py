@@ -8,7 +8,7 @@ import pytest
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, POD_NAMESPACE
 from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, RouterEndpoint, read_endpoints
-from weave.npc.placement import Mode, Placement
+from weave.npc.placement import Placement, PodSource
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Key, Namespace, Pod, Protocol
 from weave.npc.ruleset.compiler import LocalPods
@@ -45,14 +45,14 @@ def raw(**changes: object) -> dict[str, object]:
 
 def test_a_pod_has_the_addresses_of_its_endpoints() -> None:
     cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
-    placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD)])
+    placed = Placement(PodSource.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD)])
     assert placed.local == LocalPods({WEB: (ONE,)})
     assert placed.cluster.pods[WEB].addresses == (ONE,)
 
 
 def test_moved_pod_keeps_its_new_address_while_the_old_sandbox_exists() -> None:
     cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
-    placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD)])
+    placed = Placement(PodSource.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD)])
     assert placed.cluster.pods[WEB].addresses == (ONE, TWO)
     assert placed.local == LocalPods({WEB: (ONE,)})
 
@@ -60,18 +60,22 @@ def test_moved_pod_keeps_its_new_address_while_the_old_sandbox_exists() -> None:
 @pytest.mark.parametrize("labels", [{}, {POD_NAMESPACE: "x", POD_NAME: "other"}])
 def test_router_overrides_a_stale_address_from_the_source(labels: dict[str, str]) -> None:
     cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))}, SPACES)
-    placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, **OF_POD), endpoint("d", TWO, **labels)])
+    placed = Placement(PodSource.KUBERNETES).place(
+        cluster, [endpoint("c", ONE, **OF_POD), endpoint("d", TWO, **labels)]
+    )
     assert placed.cluster.pods[WEB].addresses == (ONE,)
 
 
 def test_unreported_pod_is_not_admitted() -> None:
-    placed = Placement(Mode.KUBERNETES).place(ClusterSnapshot(), [endpoint("c", ONE, **OF_POD), endpoint("plain", TWO)])
+    placed = Placement(PodSource.KUBERNETES).place(
+        ClusterSnapshot(), [endpoint("c", ONE, **OF_POD), endpoint("plain", TWO)]
+    )
     assert placed.local == LocalPods(other_addresses=frozenset({TWO}))
     assert placed.pending == {WEB}
 
 
 def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
-    placement, reported = Placement(Mode.KUBERNETES), ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
+    placement, reported = Placement(PodSource.KUBERNETES), ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
     for cluster, pods, pending in (
         (replace(reported, namespaces={}), {}, {WEB}),
         (reported, {WEB: (ONE,)}, set()),
@@ -83,7 +87,7 @@ def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
 
 def test_remote_pods_come_from_the_source() -> None:
     cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))})
-    placed = Placement(Mode.KUBERNETES).place(cluster, [endpoint("c", ONE, is_local=False, **OF_POD)])
+    placed = Placement(PodSource.KUBERNETES).place(cluster, [endpoint("c", ONE, is_local=False, **OF_POD)])
     assert placed.cluster.pods is cluster.pods
     assert placed.local == LocalPods()
 
@@ -91,7 +95,7 @@ def test_remote_pods_come_from_the_source() -> None:
 def test_pods_of_other_hosts_have_the_addresses_of_their_second_interface_too() -> None:
     cluster = ClusterSnapshot({WEB: Pod("x", "web", {}, (TWO,))})
     second = replace(endpoint("c", THREE, is_local=False, **OF_POD), is_secondary=True)
-    placement = Placement(Mode.KUBERNETES)
+    placement = Placement(PodSource.KUBERNETES)
     placed = placement.place(cluster, [second, replace(second, labels={POD_NAMESPACE: "x", POD_NAME: "other"})])
     assert placed.cluster.pods[WEB].addresses == (TWO, THREE)
     assert placed.local == LocalPods()
@@ -102,7 +106,7 @@ def test_containers_count_as_pods_without_kubernetes() -> None:
     cluster = ClusterSnapshot(
         {Key("default", "c"): Pod("default", "c", {}, (), (ContainerPort("web", 80, Protocol.TCP),))}
     )
-    placed = Placement(Mode.CONTAINERS).place(
+    placed = Placement(PodSource.CONTAINERS).place(
         cluster,
         [
             endpoint("c", ONE, app="web"),
@@ -122,7 +126,7 @@ def test_containers_count_as_pods_without_kubernetes() -> None:
 
 
 def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None:
-    placed = Placement(Mode.CONTAINERS).place(
+    placed = Placement(PodSource.CONTAINERS).place(
         ClusterSnapshot(),
         [endpoint("blue", ONE, app="web"), elsewhere("blue", TWO, "h2", role="admin"), elsewhere("far", THREE, "h2")],
     )
@@ -135,7 +139,7 @@ def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None
 
 
 def test_duplicate_nicknames_and_container_names_stay_unique() -> None:
-    placed = Placement(Mode.CONTAINERS).place(
+    placed = Placement(PodSource.CONTAINERS).place(
         ClusterSnapshot(),
         [
             elsewhere("blue", ONE, "h2", "p2"),
@@ -159,7 +163,7 @@ def test_long_names_are_shortened_and_stay_unique() -> None:
         elsewhere(f"{long}1", "10.32.0.4", "h2"),
         elsewhere(f"{long}2", "10.32.0.5", "h2"),
     ]
-    first, again = (Placement(Mode.CONTAINERS).place(ClusterSnapshot(), containers).cluster.pods for _ in range(2))
+    first, again = (Placement(PodSource.CONTAINERS).place(ClusterSnapshot(), containers).cluster.pods for _ in range(2))
     assert first == again
     assert len(first) == len(containers)
     assert all(
@@ -172,12 +176,14 @@ def test_long_names_are_shortened_and_stay_unique() -> None:
 def test_manifests_name_the_ports_of_all_containers_of_a_name() -> None:
     ports = (ContainerPort("web", 80, Protocol.TCP),)
     cluster = ClusterSnapshot({Key("default", "blue"): Pod("default", "blue", {}, (), ports)})
-    placed = Placement(Mode.CONTAINERS).place(cluster, [elsewhere("blue", ONE, "h2"), elsewhere("blue", TWO, "h3")])
+    placed = Placement(PodSource.CONTAINERS).place(
+        cluster, [elsewhere("blue", ONE, "h2"), elsewhere("blue", TWO, "h3")]
+    )
     assert {key.name: pod.ports for key, pod in placed.cluster.pods.items()} == {"blue@h2": ports, "blue@h3": ports}
 
 
-@pytest.mark.parametrize("mode", Mode)
-def test_what_did_not_change_is_the_same_object(mode: Mode) -> None:
+@pytest.mark.parametrize("mode", PodSource)
+def test_what_did_not_change_is_the_same_object(mode: PodSource) -> None:
     placement, cluster = Placement(mode), ClusterSnapshot({WEB: Pod("x", "web", {}, ())}, SPACES)
     first = placement.place(cluster, [endpoint("c", ONE, **OF_POD)])
     second = placement.place(cluster, [endpoint("c", ONE, **OF_POD)])

@@ -15,12 +15,12 @@ import trio
 from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.api.client import Client, Refused
 from weave.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
-from weave.npc.controller import Controller
+from weave.npc.controller import PolicyController
 from weave.npc.endpoints import EndpointStore, RouterEndpoint
 from weave.npc.kernel.enforcer import EnforcerOptions
-from weave.npc.kernel.netlink import Kernel
+from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.metrics import exposition
-from weave.npc.placement import Mode, Placement
+from weave.npc.placement import Placement, PodSource
 from weave.npc.policy.manifests import gather, parse
 from weave.npc.router_watch import RouterWatch
 from weave.npc.ruleset.compiler import Compiler
@@ -148,12 +148,14 @@ class FakeKernel:
         return self.state
 
 
-def controller(tmp_path: Path) -> Controller:
+def controller(tmp_path: Path) -> PolicyController:
     """Return a controller as after it enforced a policy, on no kernel."""
-    made = Controller(NoSource(), tmp_path / "router", Mode.KUBERNETES, cast(Kernel, FakeKernel()), EnforcerOptions())
+    made = PolicyController(
+        NoSource(), tmp_path / "router", PodSource.KUBERNETES, cast(PolicyNetlink, FakeKernel()), EnforcerOptions()
+    )
     made.store.apply([upsert(pod()), upsert(policy()), upsert(policy("odd", {"podSelector": {}, "what": 1}))])
     made.endpoint_store.apply([])
-    placed = Placement(Mode.CONTAINERS).place(made.store.cluster, [])
+    placed = Placement(PodSource.CONTAINERS).place(made.store.cluster, [])
     made.placed = placed
     made.enforcer.loaded = Compiler().compile(placed.cluster, placed.local)
     return made
@@ -169,7 +171,7 @@ def test_metrics_keep_the_names_of_weave_net_and_of_older_versions(tmp_path: Pat
     assert 'weavenpc_blocked_connections_total{dport="80",protocol="tcp"} 2.0' in lines
 
 
-def asking(made: Controller, path: Path, *questions: Mapping[str, Any]) -> list[Any]:
+def asking(made: PolicyController, path: Path, *questions: Mapping[str, Any]) -> list[Any]:
     """Return the responses to requests on the status socket; for an error, its status code."""
 
     def ask(question: Mapping[str, Any]) -> object:
@@ -219,7 +221,7 @@ def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any
     made = controller(tmp_path)
     one = RouterEndpoint("m1", "c", (ip_address("10.32.0.1"),), is_local=False, host="h1", peer="p1")
     far = replace(one, **{"mac": "m2", "addresses": (ip_address("10.32.0.2"),), "peer": "p2", **parts})
-    made.placed = Placement(Mode.CONTAINERS).place(made.store.cluster, [one, far])
+    made.placed = Placement(PodSource.CONTAINERS).place(made.store.cluster, [one, far])
     [state] = asking(made, tmp_path / "npc.sock", {"words": ["policy", "state"]})
     assert gather([parse(manifest) for manifest in state["manifests"]]) == made.placed.cluster
 

@@ -22,7 +22,7 @@ from weave.npc.ruleset.model import (
     PolicyRuleset,
     Side,
     ToItself,
-    ToNamed,
+    ToNamedPort,
     ToPorts,
     ToPortSet,
 )
@@ -35,7 +35,7 @@ MATCHES: list[tuple[Match, int, str]] = [
     (ToPorts(Protocol.UDP, (53, 53)), 4, "meta l4proto udp ct reply proto-src 53 accept"),
     (ToPorts(Protocol.SCTP, (1, 9)), 4, "meta l4proto sctp ct reply proto-src 1-9 accept"),
     (ToPortSet(Protocol.TCP, "p"), 4, "meta l4proto tcp ct reply proto-src @p accept"),
-    (ToNamed(Protocol.TCP, "n"), 4, "meta l4proto tcp ct reply ip saddr . ct reply proto-src @n accept"),
+    (ToNamedPort(Protocol.TCP, "n"), 4, "meta l4proto tcp ct reply ip saddr . ct reply proto-src @n accept"),
     (ToItself(), 4, "ct original ip saddr . ct reply ip saddr @itself4 accept"),
 ]
 
@@ -57,8 +57,8 @@ def test_denials_are_logged_with_a_rate_limit_and_counted() -> None:
 
 
 def test_multicast_is_open_or_closed_as_a_whole() -> None:
-    opened = full_text(PolicyRuleset(), bridge="weave", ports="vethwe", multicast=True)
-    closed = full_text(PolicyRuleset(), bridge="weave", ports="vethwe", multicast=False)
+    opened = full_text(PolicyRuleset(), bridge="weave", port_prefix="vethwe", multicast=True)
+    closed = full_text(PolicyRuleset(), bridge="weave", port_prefix="vethwe", multicast=False)
     assert 'ip daddr 224.0.0.0/4 iifname "weave" accept' in opened
     assert 'ip daddr 224.0.0.0/4 iifname "weave" counter name strays drop' in closed
     assert "255.255.255.255" not in closed

@@ -11,7 +11,7 @@ from tests.unit.npc.random_clusters import clusters
 from tests.unit.npc.test_npc_compiler import packets
 from weave.labels import LABELS_UNKNOWN
 from weave.npc.endpoints import RouterEndpoint
-from weave.npc.placement import Mode, Placement
+from weave.npc.placement import Placement, PodSource
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.joined import listed_addresses
 from weave.npc.policy.matching import PodConnection, Policies
@@ -47,7 +47,7 @@ def admitting(selector):
 
 
 def allowed_pairs(cluster):
-    policies = Policies(UnknownLabels().apply(Placement(Mode.CONTAINERS).place(cluster, ENDPOINTS).cluster))
+    policies = Policies(UnknownLabels().apply(Placement(PodSource.CONTAINERS).place(cluster, ENDPOINTS).cluster))
     pairs = [(LOST, DB), (LOST, WEB), (WEB, LOST), (DB, WEB)]
     return [pair for pair in pairs if evaluate(policies, PodConnection(*map(policies.endpoint, pair))).allowed]
 
@@ -62,8 +62,8 @@ def test_only_connections_that_could_depend_on_the_labels_are_denied(selector):
 
 
 def test_in_kubernetes_the_container_is_admitted_only_without_policies():
-    assert LOST in Placement(Mode.KUBERNETES).place(ClusterSnapshot(), ENDPOINTS).local.other_addresses
-    assert LOST not in Placement(Mode.KUBERNETES).place(admitting(NOT_JOB), ENDPOINTS).local.other_addresses
+    assert LOST in Placement(PodSource.KUBERNETES).place(ClusterSnapshot(), ENDPOINTS).local.other_addresses
+    assert LOST not in Placement(PodSource.KUBERNETES).place(admitting(NOT_JOB), ENDPOINTS).local.other_addresses
 
 
 @pytest.mark.parametrize("is_denied", [False, True])

@@ -26,7 +26,7 @@ def in_directory(
 ) -> dict[str, bytes]:
     """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
     from weave.npc.policy.objects import DEFAULT_NAMESPACE
-    from weave.npc.source.files import SUFFIXES, place_for
+    from weave.npc.source.files import SUFFIXES, file_for
 
     existing = {
         str(path.relative_to(directory)): frozenset(parsed(path, content, DEFAULT_NAMESPACE).objects)
@@ -38,7 +38,7 @@ def in_directory(
             continue
         first = next(iter(contents.objects))
         name = first.name if path == STANDARD_INPUT else path.name
-        place = place_for(
+        place = file_for(
             existing, name if Path(name).suffix.lower() in SUFFIXES else f"{name}.yaml", contents.objects.keys()
         )
         where = (directory / place).resolve()

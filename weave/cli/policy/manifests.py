@@ -210,7 +210,7 @@ def _with_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     import dataclasses
 
     from weave.npc.endpoints import read_endpoints, read_hosts, read_identity, read_joined
-    from weave.npc.placement import Mode, Placement
+    from weave.npc.placement import Placement, PodSource
 
     response = _endpoints(is_needed=not cluster.pods)
     endpoints = [] if response is None else read_endpoints(response)[1]
@@ -218,7 +218,7 @@ def _with_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     if not running or not cluster.pods.keys() <= running:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
-    placed = Placement(Mode.CONTAINERS).place(cluster, endpoints, read_hosts(response).hosts).cluster
+    placed = Placement(PodSource.CONTAINERS).place(cluster, endpoints, read_hosts(response).hosts).cluster
     return dataclasses.replace(
         placed, identity=read_identity(response), joined_endpoints=read_joined(response)[1] or ()
     )

@@ -10,8 +10,8 @@ from weave.cni.result import CniResult, ResultAddress
 from weave.controllers.cni.net import raise_combined, valid_attachments
 from weave.controllers.cni.readiness import Readiness
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.leases import Lease, Leases, namespace_at
-from weave.controllers.containers.records import ident_of
+from weave.controllers.containers.leases import IpamLease, Leases, namespace_at
+from weave.controllers.containers.records import owner_id_of
 from weave.errors import WeaveError
 
 
@@ -29,7 +29,7 @@ class IpamPlugin:
     async def add(self, call: CniCall) -> CniResult:
         """Allocate addresses; return the existing addresses if the interface already has some."""
         conf = call.conf
-        lease = Lease(call.container, call.interface, conf.name, call.netns, namespace_at(call.netns))
+        lease = IpamLease(call.container, call.interface, conf.name, call.netns, namespace_at(call.netns))
         allocated = await self._leases.acquire(lease, plan.address_requests_of(call, self._host))
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
         if conf.bridge == self._host.bridge:
@@ -50,7 +50,7 @@ class IpamPlugin:
         """Raise `CniError` if none of the addresses in prevResult is allocated to the interface."""
         if call.conf.previous_result is None:
             raise invalid("prevResult is missing: CHECK requires the result of ADD")
-        allocated = set(self._address_manager.lookup(ident_of(call.container, call.interface), None))
+        allocated = set(self._address_manager.lookup(owner_id_of(call.container, call.interface), None))
         expected = {address.interface for address in call.conf.previous_result.addresses}
         if not self._leases.has(call.container, call.interface) or not allocated & expected:
             raise CniError(

@@ -27,7 +27,7 @@ from weave.controllers.cni.readiness import Readiness
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.records import ident_of
+from weave.controllers.containers.records import owner_id_of
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.dns.labels import registered_name
 from weave.errors import LocalError, WeaveError
@@ -238,7 +238,7 @@ class NetPlugin:
             (attachment.container, attachment.interface) == (call.container, call.interface)
             for attachment in self._containers.attachments()
         )
-        held = self._address_manager.lookup(ident_of(call.container, call.interface), None)
+        held = self._address_manager.lookup(owner_id_of(call.container, call.interface), None)
         return recorded and (bool(held) or not call.conf.ipam.is_weave or not self._host.ranges)
 
 

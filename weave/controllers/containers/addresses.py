@@ -20,9 +20,9 @@ from weave.hooks import Hook
 from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
 from weave.net import AttachRequest, Datapath, Route
 
-EXPOSE_IDENT = "weave:expose"
+EXPOSE_OWNER_ID = "weave:expose"
 """The IPAM owner of the bridge's addresses, as in Weave Net."""
-EXTERN_IDENT = "weave:extern"
+EXTERN_OWNER_ID = "weave:extern"
 """The owner of DNS names that belong to no container, as in Weave Net."""
 
 
@@ -47,9 +47,9 @@ class AddressManager:
         self.bridge: IPInterface | None = None
         """The bridge's own address, once it has one."""
         self.on_bridge_addresses = Hook[[]]()
-        self._reserved_idents = {
-            EXPOSE_IDENT: "is this host; use `weave expose` and `weave hide`",
-            EXTERN_IDENT: "owns DNS names that have no container; use `weave dns-add` and `weave dns-remove`",
+        self._reserved_owner_ids = {
+            EXPOSE_OWNER_ID: "is this host; use `weave expose` and `weave hide`",
+            EXTERN_OWNER_ID: "owns DNS names that have no container; use `weave dns-add` and `weave dns-remove`",
         }
         """The ids that are not containers, each with an explanation."""
         self._bridge_lock = trio.Lock()
@@ -68,41 +68,41 @@ class AddressManager:
             )
         return self._ipam
 
-    def reserve_ident(self, ident: str, explanation: str) -> None:
+    def reserve_owner_id(self, owner_id: str, explanation: str) -> None:
         """Reserve an id for a feature's own addresses, so that no API request can use the id for a container."""
-        self._reserved_idents[ident] = explanation
+        self._reserved_owner_ids[owner_id] = explanation
 
     def adopt_bridge_address(self, address: IPInterface | None) -> None:
         """Use an address that the bridge has from a previous router process as the bridge's own address."""
         self.bridge = address
 
-    def refuse_reserved(self, ident: str) -> None:
-        """Raise `LocalError` if `ident` is an IPAM owner id that weave reserves for internal use."""
-        if ident in self._reserved_idents:
-            raise LocalError(f"{ident} is not a container: it {self._reserved_idents[ident]}")
+    def refuse_reserved(self, owner_id: str) -> None:
+        """Raise `LocalError` if `owner_id` is an IPAM owner id that weave reserves for internal use."""
+        if owner_id in self._reserved_owner_ids:
+            raise LocalError(f"{owner_id} is not a container: it {self._reserved_owner_ids[owner_id]}")
 
     def expand(self, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
         """Expand a request for the default subnet into one request for each address family that has a range."""
-        found: list[AddressRequest] = []
+        expanded: list[AddressRequest] = []
         for request in requests:
             is_default = isinstance(request, AnyInSubnet) and request.subnet is None and len(self.default_subnets) > 1
-            found += map(AnyInSubnet, self.default_subnets) if is_default else [request]
-        return list(dict.fromkeys(found))
+            expanded += map(AnyInSubnet, self.default_subnets) if is_default else [request]
+        return list(dict.fromkeys(expanded))
 
-    def reserve(self, ident: str, request: AddressRequest) -> Reservation:
+    def reserve(self, owner_id: str, request: AddressRequest) -> Reservation:
         """Reserve an IP address for a request. The caller may configure the IP before the allocation is persisted."""
         match request:
             case AnyInSubnet(subnet):
-                return self.ipam.reserve(ident, subnet)
+                return self.ipam.reserve(owner_id, subnet)
             case SpecificAddress(interface):
-                self._refuse_new(ident, interface)
+                self._refuse_new(owner_id, interface)
                 if self._ipam is None:
                     return Reservation(interface, partial(_known, interface), lambda: None)
-                found = self._ipam.reserve_one(ident, interface)
-                return replace(found, settled=partial(_or_conflict, found))
+                reservation = self._ipam.reserve_one(owner_id, interface)
+                return replace(reservation, settled=partial(_or_conflict, reservation))
 
-    async def release_unused(self, ident: str, reservation: Reservation, known: Collection[IPInterface]) -> None:
-        """Release a reserved IP that was not used, unless it is in `known`: the IPs that `ident` must keep."""
+    async def release_unused(self, owner_id: str, reservation: Reservation, known: Collection[IPInterface]) -> None:
+        """Release a reserved IP that was not used, unless it is in `known`: the IPs that `owner_id` must keep."""
         reservation.abandon()
         try:
             address = await reservation.settled()
@@ -110,56 +110,56 @@ class AddressManager:
             return
         if address not in known:
             with suppress(NotFound):
-                await self.release(ident, address.ip)
+                await self.release(owner_id, address.ip)
 
-    async def fulfil(self, ident: str, request: AddressRequest) -> IPInterface:
-        """Allocate the requested address to `ident`, and return the address once the allocation is persisted."""
+    async def allocate(self, owner_id: str, request: AddressRequest) -> IPInterface:
+        """Allocate the requested address to `owner_id`, and return the address once the allocation is persisted."""
         match request:
             case AnyInSubnet(subnet):
-                return await self.ipam.allocate(ident, subnet)
+                return await self.ipam.allocate(owner_id, subnet)
             case SpecificAddress(interface):
                 if self._ipam is None:
-                    self._refuse_new(ident, interface)
+                    self._refuse_new(owner_id, interface)
                 else:
-                    await self.claim(ident, interface)
+                    await self.claim(owner_id, interface)
                 return interface
 
-    async def claim(self, ident: str, interface: IPInterface) -> None:
-        """Assign this address to `ident`; raise `Conflict` if another container has it."""
-        self._refuse_new(ident, interface)
+    async def claim(self, owner_id: str, interface: IPInterface) -> None:
+        """Assign this address to `owner_id`; raise `Conflict` if another container has it."""
+        self._refuse_new(owner_id, interface)
         try:
-            await self.ipam.claim(ident, interface)
+            await self.ipam.claim(owner_id, interface)
         except AddressTaken as exc:
             raise Conflict(str(exc)) from exc
 
-    def _refuse_new(self, ident: str, interface: IPInterface) -> None:
+    def _refuse_new(self, owner_id: str, interface: IPInterface) -> None:
         """Reject an IP that is a network or broadcast address, or that is in use on another host.
 
-        An IP that is already allocated to `ident` is accepted. IPAM alone cannot detect every conflict: it does not
+        An IP that is already allocated to `owner_id` is accepted. IPAM alone cannot detect every conflict: it does not
         track IPs outside its range, or IPs that a cloned host has allocated.
         """
-        if interface not in self.lookup(ident, None):
+        if interface not in self.lookup(owner_id, None):
             _refuse_broadcast(interface)
             if any(interface.ip in network for network in self._network_ranges) and not self.is_in_range(interface.ip):
                 raise Conflict(
                     f"{interface.ip} is in the part of --network-range that is reserved for other clusters; "
                     "choose an address in --ipalloc-range"
                 )
-            container = "" if ident == EXPOSE_IDENT else ident.partition("/")[0]
+            container = "" if owner_id == EXPOSE_OWNER_ID else owner_id.partition("/")[0]
             self._remote_endpoints.refuse_address(container, interface.ip)
 
-    async def release(self, ident: str, address: IPAddress | None) -> None:
-        """Release one or all addresses of `ident`; raise `NotFound` if `ident` does not own the given address."""
+    async def release(self, owner_id: str, address: IPAddress | None) -> None:
+        """Release one or all addresses of `owner_id`; raise `NotFound` if `owner_id` does not own the given address."""
         if self._ipam is None:
             return
         try:
-            await self._ipam.release(ident, address)
+            await self._ipam.release(owner_id, address)
         except AddressNotHeld as exc:
             raise NotFound(str(exc)) from exc
 
-    def lookup(self, ident: str, subnet: IPNetwork | None) -> list[IPInterface]:
-        """Return the addresses allocated to `ident`."""
-        return [] if self._ipam is None else self._ipam.lookup(ident, subnet)
+    def lookup(self, owner_id: str, subnet: IPNetwork | None) -> list[IPInterface]:
+        """Return the addresses allocated to `owner_id`."""
+        return [] if self._ipam is None else self._ipam.lookup(owner_id, subnet)
 
     def is_in_range(self, address: IPAddress) -> bool:
         """Return whether an address is in a range that the routers manage."""
@@ -170,14 +170,14 @@ class AddressManager:
         """Return the local IPAM allocations, by owner."""
         return {} if self._ipam is None else self._ipam.owned()
 
-    def held(self) -> frozenset[IPAddress]:
+    def allocated_addresses(self) -> frozenset[IPAddress]:
         """Return the addresses that the allocator of this host has assigned."""
         return frozenset(held.ip for addresses in self.owned().values() for held in addresses)
 
-    def is_held_by_another(self, ident: str, address: IPAddress) -> bool:
+    def is_allocated_to_another(self, owner_id: str, address: IPAddress) -> bool:
         """Return whether the allocator of this host has assigned an address to another owner."""
         return any(
-            other != ident and any(address == held.ip for held in addresses)
+            other != owner_id and any(address == held.ip for held in addresses)
             for other, addresses in self.owned().items()
         )
 
@@ -190,13 +190,13 @@ class AddressManager:
             return self.bridge
         async with self._bridge_lock:
             if self.bridge is None:
-                address = await self._ipam.allocate(EXPOSE_IDENT, None)
+                address = await self._ipam.allocate(EXPOSE_OWNER_ID, None)
                 await self._datapath.add_bridge_address(address)
                 self.bridge = address
                 self.on_bridge_addresses()
             return self.bridge
 
-    def further_default_routes(self, request: AttachRequest) -> list[Route]:
+    def extra_default_routes(self, request: AttachRequest) -> list[Route]:
         """Return a dual-stack container's second default route: IPv6 if `request.gateway` is IPv4, and vice versa.
 
         The route is returned only if the bridge has an address in the container's subnet of that second IP version.
@@ -204,7 +204,7 @@ class AddressManager:
         subnets = {address.network for address in request.addresses}
         return [
             Route(EVERYWHERE[held.version], held.ip)
-            for held in self.lookup(EXPOSE_IDENT, None)
+            for held in self.lookup(EXPOSE_OWNER_ID, None)
             if request.gateway is not None and held.version != request.gateway.version and held.network in subnets
         ]
 
@@ -230,9 +230,9 @@ def _refuse_broadcast(interface: IPInterface) -> None:
         )
 
 
-def refuse_other_lengths(requests: Iterable[AddressRequest], held: Iterable[IPInterface]) -> None:
+def refuse_other_lengths(requests: Iterable[AddressRequest], allocated: Iterable[IPInterface]) -> None:
     """Raise `Conflict` if a requested IP is already assigned or requested with a different prefix length."""
-    lengths = {address.ip: address for address in held}
+    lengths = {address.ip: address for address in allocated}
     for request in requests:
         if isinstance(request, SpecificAddress):
             known = lengths.setdefault(request.interface.ip, request.interface)

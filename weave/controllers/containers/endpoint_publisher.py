@@ -26,9 +26,9 @@ DEBOUNCE_S = 0.002
 class EndpointPublisher:
     """Announces this host's container interfaces to other peers, in the gossip channel `endpoints`."""
 
-    def __init__(self, mesh: MeshService, me: PeerName) -> None:
+    def __init__(self, mesh: MeshService, local_peer: PeerName) -> None:
         self._mesh = mesh
-        self._me = me
+        self._local_peer = local_peer
         self._local: dict[str, Endpoint] = {}
         self._labels: Counter[str] = Counter()
         """The number of local endpoints with each label."""
@@ -49,8 +49,8 @@ class EndpointPublisher:
 
     def owner_of(self, mac: str) -> tuple[str, str] | None:
         """Return the local container and interface with this MAC, or None."""
-        found = self._local.get(mac)
-        return None if found is None else (found.container, found.interface)
+        endpoint = self._local.get(mac)
+        return None if endpoint is None else (endpoint.container, endpoint.interface)
 
     def check(self, endpoint: Endpoint) -> None:
         """Raise `LocalError` if an endpoint cannot be announced, for example because it has too many addresses."""
@@ -62,7 +62,7 @@ class EndpointPublisher:
         A request that adds to an endpoint calls `check` first. This method raises no error, because the router must
         start even if an earlier release has stored an endpoint that peers reject.
         """
-        local = replace(endpoint, peer=self._me)
+        local = replace(endpoint, peer=self._local_peer)
         if self._local.get(local.mac) == local:
             return
         key, value = encode_endpoint(local)
@@ -87,7 +87,8 @@ class EndpointPublisher:
         self.reconciler.trigger()
 
     async def _publish(self) -> None:
-        pending, self._pending = self._pending, {}
+        pending = self._pending
+        self._pending = {}
         for key, value in pending.items():
             try:
                 self._mesh.publish(CHANNEL, key, value)

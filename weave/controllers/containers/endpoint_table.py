@@ -20,7 +20,7 @@ class EndpointTable:
         self.conflicts = 0
         """How often a peer announced a MAC that another peer also announced."""
         self._reachable: frozenset[PeerName] = frozenset()
-        self._claims: dict[str, tuple[Endpoint, ...]] = {}
+        self._announced: dict[str, tuple[Endpoint, ...]] = {}
         """The announced endpoints by MAC, at most one from each peer."""
         self._macs_by_address: dict[bytes, tuple[str, ...]] = {}
         """The MACs that are announced with an address, by the packed address."""
@@ -33,10 +33,10 @@ class EndpointTable:
 
     def put(self, peer: PeerName, mac: str, endpoint: Endpoint | None) -> None:
         """Set the endpoint that a peer announces for a MAC; None withdraws the endpoint."""
-        previous = next((claim for claim in self._claims.get(mac, ()) if claim.peer == peer), None)
+        previous = next((claim for claim in self._announced.get(mac, ()) if claim.peer == peer), None)
         if previous == endpoint:
             return
-        claims = tuple(claim for claim in self._claims.get(mac, ()) if claim is not previous)
+        claims = tuple(claim for claim in self._announced.get(mac, ()) if claim is not previous)
         if previous is None and claims:
             self.conflicts += 1
         touched = self._addresses([mac])
@@ -44,14 +44,15 @@ class EndpointTable:
         if endpoint is not None:
             claims += (endpoint,)
         if claims:
-            self._claims[mac] = claims
+            self._announced[mac] = claims
         else:
-            del self._claims[mac]
+            del self._announced[mac]
         self._choose([mac], touched)
 
     def reachable(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
-        changed, self._reachable = self._reachable ^ peers, peers
+        changed = self._reachable ^ peers
+        self._reachable = peers
         macs = [mac for peer in changed for mac in self._macs.get(peer, ())]
         if macs:
             self._choose(macs, self._addresses(macs))
@@ -65,10 +66,14 @@ class EndpointTable:
     def at(self, address: IPAddress) -> list[Endpoint]:
         """Return the remote endpoints that have this IP address, at most one for each MAC."""
         packed = address.packed
-        found = (self._chosen[mac] for mac in self._macs_by_address.get(packed, ()))
-        return [endpoint for endpoint in found if any(packed == item.packed for item in endpoint.addresses)]
+        candidates = (self._chosen[mac] for mac in self._macs_by_address.get(packed, ()))
+        return [
+            endpoint
+            for endpoint in candidates
+            if any(packed == interface_address.packed for interface_address in endpoint.addresses)
+        ]
 
-    def behind(self, mac: str) -> Endpoint | None:
+    def by_mac(self, mac: str) -> Endpoint | None:
         """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
         return self._chosen.get(mac)
 
@@ -84,9 +89,14 @@ class EndpointTable:
             macs.discard(mac)
             if not macs:
                 del self._macs[peer]
-        held = {item.packed for claim in self._claims.get(mac, ()) if claim is not previous for item in claim.addresses}
-        before = set() if previous is None else {item.packed for item in previous.addresses}
-        after = set() if endpoint is None else {item.packed for item in endpoint.addresses}
+        held = {
+            interface_address.packed
+            for claim in self._announced.get(mac, ())
+            if claim is not previous
+            for interface_address in claim.addresses
+        }
+        before = set() if previous is None else {interface_address.packed for interface_address in previous.addresses}
+        after = set() if endpoint is None else {interface_address.packed for interface_address in endpoint.addresses}
         for address in before - after - held:
             left = tuple(owner for owner in self._macs_by_address[address] if owner != mac)
             if left:
@@ -97,7 +107,12 @@ class EndpointTable:
             self._macs_by_address[address] = (*self._macs_by_address.get(address, ()), mac)
 
     def _addresses(self, macs: Iterable[str]) -> set[bytes]:
-        return {item.packed for mac in macs for claim in self._claims.get(mac, ()) for item in claim.addresses}
+        return {
+            interface_address.packed
+            for mac in macs
+            for claim in self._announced.get(mac, ())
+            for interface_address in claim.addresses
+        }
 
     def _choose(self, macs: Collection[str], touched: set[bytes]) -> None:
         """Choose again which peer's announcement to use for each of these MACs.
@@ -105,7 +120,7 @@ class EndpointTable:
         Also resolve the IP conflicts of every MAC that shares an IP with these MACs, or that has an IP in `touched`.
         """
         for mac in macs:
-            claims = self._claims.get(mac)
+            claims = self._announced.get(mac)
             if claims is None:
                 self._best.pop(mac, None)
             else:
@@ -121,19 +136,24 @@ class EndpointTable:
                 self._chosen[mac] = self._without_taken_addresses(best)
         self._sorted = None
 
-    def _rank(self, claim: Endpoint) -> tuple[bool, str]:
-        return claim.peer not in self._reachable, str(claim.peer)
+    def _rank(self, endpoint: Endpoint) -> tuple[bool, str]:
+        return endpoint.peer not in self._reachable, str(endpoint.peer)
 
     def _without_taken_addresses(self, endpoint: Endpoint) -> Endpoint:
         """Return the endpoint; if its host is unreachable, omit IPs that a reachable host announces for another MAC."""
         if endpoint.peer in self._reachable:
             return endpoint
-        left = tuple(item for item in endpoint.addresses if not self._is_taken(item.packed, endpoint.mac))
+        left = tuple(
+            interface_address
+            for interface_address in endpoint.addresses
+            if not self._is_taken(interface_address.packed, endpoint.mac)
+        )
         return endpoint if left == endpoint.addresses else replace(endpoint, addresses=left)
 
-    def _is_taken(self, address: bytes, besides: str) -> bool:
-        competitors = (self._best[mac] for mac in self._macs_by_address.get(address, ()) if mac != besides)
+    def _is_taken(self, address: bytes, except_mac: str) -> bool:
+        competitors = (self._best[mac] for mac in self._macs_by_address.get(address, ()) if mac != except_mac)
         return any(
-            competitor.peer in self._reachable and any(address == item.packed for item in competitor.addresses)
+            competitor.peer in self._reachable
+            and any(address == interface_address.packed for interface_address in competitor.addresses)
             for competitor in competitors
         )

@@ -50,26 +50,28 @@ def decode_endpoint(owner: PeerName, key: bytes, value: bytes) -> Endpoint:
     body = expect_map(unpack(value), "an endpoint")
     return Endpoint(
         mac=mac.hex(":"),
-        addresses=tuple(_address(item) for item in expect_list(body.get("a"), "addresses", most=MAX_ADDRESSES)),
-        container=expect_str(body.get("c"), "a container", most=MAX_CONTAINER),
-        interface=expect_str(body.get("i"), "an interface", most=MAX_INTERFACE),
+        addresses=tuple(
+            _address(encoded) for encoded in expect_list(body.get("a"), "addresses", max_len=MAX_ADDRESSES)
+        ),
+        container=expect_str(body.get("c"), "a container", max_len=MAX_CONTAINER),
+        interface=expect_str(body.get("i"), "an interface", max_len=MAX_INTERFACE),
         peer=owner,
         labels=_labels(body.get("l", {})),
     )
 
 
-def _labels(item: object) -> dict[str, str]:
-    found = expect_map(item, "labels")
-    if len(found) > MAX_LABELS:
-        raise WireError(f"an endpoint has {len(found)} labels; the limit is {MAX_LABELS}")
+def _labels(encoded: object) -> dict[str, str]:
+    labels = expect_map(encoded, "labels")
+    if len(labels) > MAX_LABELS:
+        raise WireError(f"an endpoint has {len(labels)} labels; the limit is {MAX_LABELS}")
     try:
-        return check_labels({expect_str(key, "a label"): expect_str(value, "a label") for key, value in found.items()})
+        return check_labels({expect_str(key, "a label"): expect_str(value, "a label") for key, value in labels.items()})
     except LocalError as exc:
         raise WireError(str(exc)) from exc
 
 
-def _address(item: object) -> IPInterface:
-    text = expect_str(item, "an address")
+def _address(encoded: object) -> IPInterface:
+    text = expect_str(encoded, "an address")
     try:
         return parse_interface(text)
     except LocalError as exc:

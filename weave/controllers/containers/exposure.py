@@ -17,7 +17,7 @@ from store.changes import Change, Delete, Put
 from weave.addresses import IPInterface, IPNetwork, parse_interface, without_zone
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
 from weave.api.errors import NotFound
-from weave.controllers.containers.addresses import EXPOSE_IDENT, AddressManager, is_requested, refuse_other_lengths
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID, AddressManager, is_requested, refuse_other_lengths
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
@@ -105,7 +105,7 @@ class HostExposure:
             if key != str(address).encode():  # an older version stored a zone identifier
                 await self._store.commit([Delete(TABLE, key), Put(TABLE, str(address).encode(), value)])
             self._exposed[address] = _Exposed(address, expect_bool(row.get("masquerade"), "masquerade"))
-        desired = {*self._exposed, *self._address_manager.lookup(EXPOSE_IDENT, None)}
+        desired = {*self._exposed, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
         masqueraded = {address for address, exposed in self._exposed.items() if exposed.masquerade}
         if not desired:
             self._unrecorded = [
@@ -126,7 +126,7 @@ class HostExposure:
         task_status.started()
         for address in self._unrecorded:
             try:
-                await self._address_manager.fulfil(EXPOSE_IDENT, SpecificAddress(address))
+                await self._address_manager.allocate(EXPOSE_OWNER_ID, SpecificAddress(address))
                 self._remote_endpoints.refuse_address("", address.ip)
             except LocalError as exc:
                 log.warning(
@@ -142,14 +142,14 @@ class HostExposure:
             try:
                 await self._datapath.hide(address)
                 with suppress(NotFound):
-                    await self._address_manager.release(EXPOSE_IDENT, address.ip)
+                    await self._address_manager.release(EXPOSE_OWNER_ID, address.ip)
             except EnvironmentFailure as exc:
                 log.warning("cannot remove an address from the bridge", extra=fields(address=address, reason=exc))
             self.announce()
 
     def _bridge_address(self) -> IPInterface | None:
         """Choose the bridge's primary IP among the host's overlay IPs, preferring one not added by `weave expose`."""
-        held = self._address_manager.lookup(EXPOSE_IDENT, self._address_manager.default_subnet)
+        held = self._address_manager.lookup(EXPOSE_OWNER_ID, self._address_manager.default_subnet)
         return min(held, key=lambda address: (address in self._exposed, int(address)), default=None)
 
     async def expose(
@@ -166,14 +166,14 @@ class HostExposure:
     ) -> list[IPInterface]:
         async with rollback_on_error() as undo:
             undo.callback(self.announce)
-            held = frozenset(self._address_manager.lookup(EXPOSE_IDENT, None))
+            held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
             refuse_other_lengths(requests, {*held, *self._exposed})
             addresses = [await self._reserved(request, held, undo) for request in requests]
             self._endpoint_publisher.check(self._endpoint({*self._datapath.bridge_addresses(), *addresses}))
             names = (
                 []
                 if fqdn is None
-                else self._name_registrar.registration(EXPOSE_IDENT, [fqdn], [address.ip for address in addresses])
+                else self._name_registrar.registration(EXPOSE_OWNER_ID, [fqdn], [address.ip for address in addresses])
             )
             for address in addresses:
                 undo.push_async_callback(self._restore, address, self._exposed.get(address), held)
@@ -187,20 +187,20 @@ class HostExposure:
         return addresses
 
     async def _reserved(
-        self, request: AddressRequest, held: frozenset[IPInterface], undo: AsyncExitStack
+        self, request: AddressRequest, allocated: frozenset[IPInterface], undo: AsyncExitStack
     ) -> IPInterface:
-        reservation = self._address_manager.reserve(EXPOSE_IDENT, request)
-        undo.push_async_callback(self._release_unused, reservation, held)
+        reservation = self._address_manager.reserve(EXPOSE_OWNER_ID, request)
+        undo.push_async_callback(self._release_unused, reservation, allocated)
         return await reservation.settled()
 
-    async def _release_unused(self, reservation: Reservation, held: frozenset[IPInterface]) -> None:
+    async def _release_unused(self, reservation: Reservation, allocated: frozenset[IPInterface]) -> None:
         """Release an IP reserved by a failed request, unless the bridge now uses that IP as its primary address."""
         bridge = self._address_manager.bridge
         await self._address_manager.release_unused(
-            EXPOSE_IDENT, reservation, held if bridge is None else {*held, bridge}
+            EXPOSE_OWNER_ID, reservation, allocated if bridge is None else {*allocated, bridge}
         )
 
-    async def _restore(self, address: IPInterface, before: _Exposed | None, held: frozenset[IPInterface]) -> None:
+    async def _restore(self, address: IPInterface, before: _Exposed | None, allocated: frozenset[IPInterface]) -> None:
         """Roll back `weave expose` for one address; `before` is its earlier state, or None if it was not exposed."""
         if before is not None:
             await self._remember(before)
@@ -208,7 +208,7 @@ class HostExposure:
             await self._forget(address)
         if before is not None:
             await self._datapath.expose(address, masquerade=before.masquerade)
-        elif address in held or address == self._address_manager.bridge:
+        elif address in allocated or address == self._address_manager.bridge:
             await self._datapath.unexpose(address)
         else:
             await self._datapath.hide(address)
@@ -247,7 +247,7 @@ class HostExposure:
             return exposed
 
     def _exposed_in(self, subnet: IPNetwork) -> IPInterface | None:
-        held = self._address_manager.lookup(EXPOSE_IDENT, subnet)
+        held = self._address_manager.lookup(EXPOSE_OWNER_ID, subnet)
         return next((address for address in held if address in self._exposed), None)
 
     async def hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
@@ -260,7 +260,7 @@ class HostExposure:
 
     async def _hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         kept = self._address_manager.bridge
-        held = {*self._exposed, *self._address_manager.lookup(EXPOSE_IDENT, None)}
+        held = {*self._exposed, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
         if kept is not None and kept not in self._exposed and self._name_registrar.enabled:
             held.discard(kept)
         hidden = sorted(
@@ -273,18 +273,22 @@ class HostExposure:
         )
         for address in hidden:
             await self._forget(address)
-            await self._name_registrar.remove(EXPOSE_IDENT, None, address.ip)
+            await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
             if address == kept and self._name_registrar.enabled:
                 await self._datapath.unexpose(address)
                 continue
             await self._datapath.hide(address)
             with suppress(NotFound):
-                await self._address_manager.release(EXPOSE_IDENT, address.ip)
+                await self._address_manager.release(EXPOSE_OWNER_ID, address.ip)
         return hidden
 
     def _endpoint(self, addresses: Iterable[IPInterface]) -> Endpoint:
         return Endpoint(
-            mac=self._datapath.bridge_mac, addresses=tuple(addresses), container=EXPOSE_IDENT, interface="", peer=None
+            mac=self._datapath.bridge_mac,
+            addresses=tuple(addresses),
+            container=EXPOSE_OWNER_ID,
+            interface="",
+            peer=None,
         )
 
     def announce(self) -> None:
@@ -293,5 +297,5 @@ class HostExposure:
         if addresses:
             self._endpoint_publisher.announce(self._endpoint(addresses))
         else:
-            self._endpoint_publisher.withdraw(self._datapath.bridge_mac, EXPOSE_IDENT, "")
+            self._endpoint_publisher.withdraw(self._datapath.bridge_mac, EXPOSE_OWNER_ID, "")
         self.on_addresses(addresses)

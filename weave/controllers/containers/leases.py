@@ -18,7 +18,7 @@ from weave.addresses import IPInterface
 from weave.api.address_request import AddressRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.records import ident_of
+from weave.controllers.containers.records import owner_id_of
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
@@ -36,7 +36,7 @@ Key = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
+class IpamLease:
     """A `weave-ipam` lease, which records the container interface that owns an allocation."""
 
     container: str
@@ -72,7 +72,7 @@ class Leases:
     def __init__(self, store: Store, address_manager: AddressManager) -> None:
         self._store = store
         self._address_manager = address_manager
-        self._leases: dict[Key, Lease] = {}
+        self._leases: dict[Key, IpamLease] = {}
         self._dead_since: dict[Key, float] = {}
         self.collector = Reconciler(
             "leases",
@@ -81,7 +81,7 @@ class Leases:
             impact="expired leases of weave-ipam are not released",
         )
 
-    def of_network(self, network: str) -> list[Lease]:
+    def of_network(self, network: str) -> list[IpamLease]:
         """Return the leases of one network, sorted."""
         return [self._leases[key] for key in sorted(self._leases) if self._leases[key].network == network]
 
@@ -93,15 +93,15 @@ class Leases:
         """Load the stored leases after a restart."""
         for value in (await self._store.read(TABLE)).values():
             row = expect_map(unpack(value), "a lease")
-            lease = Lease(
+            lease = IpamLease(
                 *(expect_str(row.get(key), key) for key in ("container", "interface", "network", "netns", "namespace"))
             )
             self._leases[lease.key] = lease
 
-    async def acquire(self, lease: Lease, requests: Sequence[AddressRequest]) -> list[IPInterface]:
+    async def acquire(self, lease: IpamLease, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         """Allocate the requested IPs for a lease, and roll back on failure. The call is idempotent."""
         is_new = lease.key not in self._leases
-        ident = ident_of(lease.container, lease.interface)
+        owner_id = owner_id_of(lease.container, lease.interface)
         await self._store.commit(
             [
                 Put(
@@ -121,7 +121,7 @@ class Leases:
         )
         self._leases[lease.key] = lease
         try:
-            return [await self._address_manager.fulfil(ident, request) for request in requests]
+            return [await self._address_manager.allocate(owner_id, request) for request in requests]
         except BaseException:
             if is_new:
                 with trio.CancelScope(shield=True):
@@ -131,7 +131,7 @@ class Leases:
     async def release(self, container: str, interface: str) -> None:
         """Release a lease, if it exists."""
         try:
-            await self._address_manager.release(ident_of(container, interface), None)
+            await self._address_manager.release(owner_id_of(container, interface), None)
         except NotFound:
             log.debug("no address to release", extra=fields(container=container, interface=interface))
         key = (container, interface)

@@ -23,8 +23,14 @@ from weave.controllers.containers.admission import Admission
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.lost import LostInterfaces
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.containers.records import ContainerLocks, Records, attachment_key, endpoint_of, ident_of
-from weave.controllers.containers.recovery import Recovery
+from weave.controllers.containers.records import (
+    AttachmentRecords,
+    ContainerLocks,
+    attachment_key,
+    endpoint_of,
+    owner_id_of,
+)
+from weave.controllers.containers.recovery import ContainerRecovery
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.controllers.containers.rollback import rollback_on_error, run_all, shielded
 from weave.controllers.containers.runtime_copies import RuntimeCopies
@@ -67,10 +73,10 @@ class Containers:
         self._endpoint_publisher = endpoint_publisher
         self._admission = admission
         self._remote_endpoints = remote_endpoints
-        self._records = Records(store, copies, endpoint_publisher, is_restored=is_restored)
+        self._records = AttachmentRecords(store, copies, endpoint_publisher, is_restored=is_restored)
         self._attached = self._records.attached
         self._container_locks = ContainerLocks()
-        self.recovery = Recovery(
+        self.recovery = ContainerRecovery(
             records=self._records,
             datapath=datapath,
             address_manager=address_manager,
@@ -96,10 +102,10 @@ class Containers:
 
     def findings(self) -> Iterable[FindingReport]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
-        has_interface = {item: self._datapath.has_host_end(*key) for key, item in self._attached.items()}
+        has_interface = {attachment: self._datapath.has_host_end(*key) for key, attachment in self._attached.items()}
         return self.lost.findings(
-            [item for item in has_interface if has_interface[item]],
-            [item for item in has_interface if not has_interface[item]],
+            [attachment for attachment in has_interface if has_interface[attachment]],
+            [attachment for attachment in has_interface if not has_interface[attachment]],
         )
 
     def attachments(self) -> list[ContainerAttachment]:
@@ -109,8 +115,8 @@ class Containers:
     async def _collect_garbage(self) -> None:
         """Detach the containers whose interface was deleted."""
         suspects = dict(self._attached)
-        alive = {(found.container, found.interface): found for found in await self._datapath.attachments()}
-        self._update_mtus({key: found.mtu for key, found in alive.items()})
+        alive = {(actual.container, actual.interface): actual for actual in await self._datapath.attachments()}
+        self._update_mtus({key: actual.mtu for key, actual in alive.items()})
         for key in sorted(suspects.keys() - alive.keys()):
             async with self._container_locks.hold(key[0]):
                 # A link dump can miss a device, and this releases an address: also look the device up by name.
@@ -138,7 +144,7 @@ class Containers:
             if before is not None:
                 _refuse_changes(spec, before)
             reserved = self._reserve(spec, before, undo)
-            addresses = [each.decided or await each.settled() for each in reserved]
+            addresses = [reservation.decided or await reservation.settled() for reservation in reserved]
             gateway = (
                 await self._address_manager.bridge_address()
                 if spec.default_route or self._name_registrar.enabled
@@ -148,7 +154,7 @@ class Containers:
             if request.gateway is not None:
                 request = replace(
                     request,
-                    optional_routes=(*request.optional_routes, *self._address_manager.further_default_routes(request)),
+                    optional_routes=(*request.optional_routes, *self._address_manager.extra_default_routes(request)),
                 )
             planned = self._planned(spec, before, request, gateway)
             if before is None:
@@ -162,8 +168,8 @@ class Containers:
                 partial(self._records.write, planned, names),
                 partial(self._attach_interface, request, before, veth_pair, undo),
             )
-            for each in reserved:
-                await each.settled()
+            for reservation in reserved:
+                await reservation.settled()
             attachment = replace(
                 planned,
                 mac=veth_pair[0].mac,
@@ -211,33 +217,41 @@ class Containers:
         """Raise `Conflict` if this interface is already attached and still exists in the kernel."""
         key = (container, interface)
         if key in self._attached and any(
-            key == (found.container, found.interface) for found in await self._datapath.attachments()
+            key == (actual.container, actual.interface) for actual in await self._datapath.attachments()
         ):
             raise Conflict(f"{interface} of container {short_id(container)} is already attached; detach it first")
 
-    def _reserve(self, spec: AttachSpec, before: ContainerAttachment | None, undo: AsyncExitStack) -> list[Reservation]:
+    def _reserve(
+        self, spec: AttachSpec, existing: ContainerAttachment | None, undo: AsyncExitStack
+    ) -> list[Reservation]:
         """Reserve the requested addresses. Newly reserved addresses are released if a later step fails."""
-        ident = ident_of(spec.container, spec.interface)
-        known = {*self._address_manager.lookup(ident, None), *(() if before is None else before.addresses)}
+        owner_id = owner_id_of(spec.container, spec.interface)
+        known = {*self._address_manager.lookup(owner_id, None), *(() if existing is None else existing.addresses)}
         requests = self._address_manager.expand(spec.requests)
         refuse_other_lengths(requests, known)
         reserved = []
         for request in requests:
-            reserved.append(self._address_manager.reserve(ident, request))
-            undo.push_async_callback(self._address_manager.release_unused, ident, reserved[-1], frozenset(known))
+            reserved.append(self._address_manager.reserve(owner_id, request))
+            undo.push_async_callback(self._address_manager.release_unused, owner_id, reserved[-1], frozenset(known))
         return reserved
 
     def _planned(
-        self, spec: AttachSpec, before: ContainerAttachment | None, request: AttachRequest, gateway: IPInterface | None
+        self,
+        spec: AttachSpec,
+        existing: ContainerAttachment | None,
+        request: AttachRequest,
+        gateway: IPInterface | None,
     ) -> ContainerAttachment:
         """Build the attachment record for a request.
 
-        If the interface is already attached, its record `before` supplies the existing DNS names, labels and network.
-        This method does not check whether the request conflicts with `before`.
+        If the interface is already attached, its record `existing` supplies the existing DNS names, labels and network.
+        This method does not check whether the request conflicts with `existing`.
         """
         mac, mtu = self._datapath.plan_interface(request)
         own = () if spec.fqdns or spec.own_fqdn is None else (spec.own_fqdn,)
-        names, labels, network = (own, {}, None) if before is None else (before.fqdns, before.labels, before.network)
+        names, labels, network = (
+            (own, {}, None) if existing is None else (existing.fqdns, existing.labels, existing.network)
+        )
         return ContainerAttachment(
             container=spec.container,
             interface=spec.interface,
@@ -277,43 +291,43 @@ class Containers:
         )
 
     async def _delete_record(
-        self, planned: ContainerAttachment, before: ContainerAttachment | None, names: Sequence[Change]
+        self, planned: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
         withdrawn = self._name_registrar.withdrawal(names)
-        if before is None:
+        if existing is None:
             await self._records.delete(planned, withdrawn)
         else:
-            await self._records.write(before, withdrawn)
+            await self._records.write(existing, withdrawn)
 
     async def _attach_interface(
         self,
         request: AttachRequest,
-        before: ContainerAttachment | None,
+        existing: ContainerAttachment | None,
         veth_pair: list[KernelAttachment],
         undo: AsyncExitStack,
     ) -> None:
         """Create the container's interface, or add addresses to the existing interface. Register the rollback."""
         veth_pair.append(await self._datapath.attach(request))
-        if before is None:
+        if existing is None:
             undo.push_async_callback(self._datapath.detach, request.container, request.interface)
             return
-        new = [address for address in request.addresses if address not in before.addresses]
+        new = [address for address in request.addresses if address not in existing.addresses]
         undo.push_async_callback(
             self._datapath.remove_addresses, request.container, request.interface, request.netns, new
         )
 
     def _withdraw(
-        self, attachment: ContainerAttachment, before: ContainerAttachment | None, names: Sequence[Change]
+        self, attachment: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
         self._name_registrar.publish(self._name_registrar.withdrawal(names))
-        if before is None:
+        if existing is None:
             self._attached.pop(attachment_key(attachment), None)
             self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
             return
-        self._attached[attachment_key(before)] = before
-        self._endpoint_publisher.announce(endpoint_of(before))
+        self._attached[attachment_key(existing)] = existing
+        self._endpoint_publisher.announce(endpoint_of(existing))
 
     async def detach(self, spec: DetachSpec) -> list[IPInterface]:
         """Detach a container, or remove some of its addresses; return the removed addresses."""
@@ -328,18 +342,23 @@ class Containers:
                 await self._remove_leftovers(spec.container, spec.interface)
             return removed
 
-    async def rename(self, container: str, interface: str, other: str, labels: Labels) -> None:
-        """Give an attached interface the container id `other` and that container's labels. The IPs stay the same."""
-        async with self._container_locks.hold(container), self._container_locks.hold(other):
+    async def rename(self, container: str, interface: str, new_container: str, labels: Labels) -> None:
+        """Give an attached interface the container id `new_container` and that container's labels.
+
+        The IPs stay the same.
+        """
+        async with self._container_locks.hold(container), self._container_locks.hold(new_container):
             held = self._attached.get((container, interface))
             if held is None:
                 return
-            renamed = replace(held, container=other, labels=check_labels(labels))
+            renamed = replace(held, container=new_container, labels=check_labels(labels))
             with shielded(f"renaming container {short_id(container)}"):
-                await self._datapath.rename(container, interface, other)
+                await self._datapath.rename(container, interface, new_container)
                 await self._release(container, interface)
                 for address in held.addresses:
-                    await self._address_manager.fulfil(ident_of(other, interface), SpecificAddress(address))
+                    await self._address_manager.allocate(
+                        owner_id_of(new_container, interface), SpecificAddress(address)
+                    )
                 self._endpoint_publisher.withdraw(held.mac, container, interface)
                 await self._records.save(renamed)
                 await self._records.delete(held)
@@ -355,7 +374,10 @@ class Containers:
                 continue
             async with self._container_locks.hold(key[0]):
                 attachment = self._attached.get(key)
-                if attachment is None or address not in (None, *(item.ip for item in attachment.addresses)):
+                if attachment is None or address not in (
+                    None,
+                    *(interface_address.ip for interface_address in attachment.addresses),
+                ):
                     continue
                 kept = tuple(name for name in attachment.fqdns if not self._name_registrar.is_same_name(name, fqdn))
                 if kept != attachment.fqdns:
@@ -383,8 +405,8 @@ class Containers:
         container, interface = attachment_key(attachment)
         with shielded(f"the removal of addresses from {interface} of container {short_id(container)}"):
             await self._datapath.remove_addresses(container, interface, attachment.netns, removed)
-            for address in dict.fromkeys(item.ip for item in removed):
-                if all(address != item.ip for item in kept):
+            for address in dict.fromkeys(interface_address.ip for interface_address in removed):
+                if all(address != interface_address.ip for interface_address in kept):
                     await self._release(container, interface, address)
                     await self._name_registrar.remove(container, None, address)
             await self._records.save(replace(attachment, addresses=kept))
@@ -414,18 +436,18 @@ class Containers:
             # runtimes repeat DEL, and listing all devices takes long
             may_exist = interface is None or self._datapath.has_host_end(container, interface)
             left = {
-                found.interface
-                for found in (await self._datapath.attachments() if may_exist else ())
-                if found.container == container and interface in (None, found.interface)
+                actual.interface
+                for actual in (await self._datapath.attachments() if may_exist else ())
+                if actual.container == container and interface in (None, actual.interface)
             }
-            for each in sorted(left):
-                await self._datapath.detach(container, each)
-            for each in sorted({*left, interface or DEFAULT_INTERFACE}):
-                await self._release(container, each)
+            for leftover in sorted(left):
+                await self._datapath.detach(container, leftover)
+            for leftover in sorted({*left, interface or DEFAULT_INTERFACE}):
+                await self._release(container, leftover)
 
     async def _release(self, container: str, interface: str, address: IPAddress | None = None) -> None:
         with suppress(NotFound):
-            await self._address_manager.release(ident_of(container, interface), address)
+            await self._address_manager.release(owner_id_of(container, interface), address)
 
 
 def _merged_labels(present: Labels, added: Labels) -> dict[str, str]:
@@ -434,31 +456,34 @@ def _merged_labels(present: Labels, added: Labels) -> dict[str, str]:
     return check_labels({**kept, **added})
 
 
-def _refuse_changes(spec: AttachSpec, before: ContainerAttachment) -> None:
+def _refuse_changes(spec: AttachSpec, existing: ContainerAttachment) -> None:
     """Raise `Conflict` if the request asks for a different MAC or MTU than the attached interface has."""
-    if spec.mac is not None and spec.mac.lower() != before.mac:
+    if spec.mac is not None and spec.mac.lower() != existing.mac:
         raise Conflict(
             f"{spec.interface} of container {short_id(spec.container)} is attached with the MAC "
-            f"{before.mac}; detach it first to change the MAC"
+            f"{existing.mac}; detach it first to change the MAC"
         )
-    if spec.mtu is not None and spec.mtu != before.mtu:
+    if spec.mtu is not None and spec.mtu != existing.mtu:
         raise Conflict(
             f"{spec.interface} of container {short_id(spec.container)} is attached with an MTU of "
-            f"{before.mtu}; detach it first to change the MTU"
+            f"{existing.mtu}; detach it first to change the MTU"
         )
 
 
 def _request(
-    spec: AttachSpec, before: ContainerAttachment | None, addresses: Sequence[IPInterface], gateway: IPInterface | None
+    spec: AttachSpec,
+    existing: ContainerAttachment | None,
+    addresses: Sequence[IPInterface],
+    gateway: IPInterface | None,
 ) -> AttachRequest:
     """Build the datapath's attach request, with the container's current and new addresses."""
-    held = () if before is None else before.addresses
+    held = () if existing is None else existing.addresses
     return AttachRequest(
         container=spec.container,
         netns=spec.netns,
         interface=spec.interface,
         addresses=in_order([*held, *addresses]),
-        mac=spec.mac if before is None else before.mac,
+        mac=spec.mac if existing is None else existing.mac,
         mtu=spec.mtu,
         multicast_route=spec.multicast_route,
         hairpin=spec.hairpin,

@@ -22,15 +22,17 @@ class LostInterfaces:
 
     def add(self, attachment: ContainerAttachment) -> None:
         """Record that the interface of an attachment no longer exists."""
-        rows = [(item, identity) for item, identity in self._lost.items() if _is_running(item, identity)]
+        rows = [
+            (attachment, identity) for attachment, identity in self._lost.items() if _is_running(attachment, identity)
+        ]
         self._lost = dict([*rows, (attachment, namespace_at(str(attachment.netns)))][-MAX_LOST:])
 
     def forget(self, *, container: str = "", network: str = "") -> None:
         """Stop reporting the missing interfaces of a container or network, after a request to detach them."""
         self._lost = {
-            item: identity
-            for item, identity in self._lost.items()
-            if item.container != container and item.network != network
+            attachment: identity
+            for attachment, identity in self._lost.items()
+            if attachment.container != container and attachment.network != network
         }
 
     def findings(
@@ -41,37 +43,45 @@ class LostInterfaces:
         `attached` lists the attachments whose interface exists. `vanished` lists the attachments whose interface is
         gone, but which garbage collection has not removed yet.
         """
-        present = {(item.container, place) for item in attached for place in _places(item)}
-        for item, identity in {**self._lost, **{row: namespace_at(str(row.netns)) for row in vanished}}.items():
-            if _is_running(item, identity) and not any((item.container, place) in present for place in _places(item)):
-                yield _finding(item)
+        present = {(attachment.container, place) for attachment in attached for place in _name_and_subnets(attachment)}
+        for attachment, identity in {**self._lost, **{row: namespace_at(str(row.netns)) for row in vanished}}.items():
+            if _is_running(attachment, identity) and not any(
+                (attachment.container, place) in present for place in _name_and_subnets(attachment)
+            ):
+                yield _finding(attachment)
 
 
-def _places(item: ContainerAttachment) -> list[object]:
+def _name_and_subnets(attachment: ContainerAttachment) -> list[object]:
     """Return an interface's name and subnets, which are compared to detect that a lost interface was replaced.
 
     A lost interface is no longer reported once its container has an interface with the same name or subnet.
     """
-    return [item.interface, *(address.network for address in item.addresses)]
+    return [attachment.interface, *(address.network for address in attachment.addresses)]
 
 
-def _is_running(item: ContainerAttachment, identity: str) -> bool:
+def _is_running(attachment: ContainerAttachment, identity: str) -> bool:
     """Return whether the container's network namespace still exists.
 
     A path under /proc must still refer to the namespace `identity`, because the PID may have been reused.
     """
-    found = "" if item.netns is None else namespace_at(str(item.netns))
-    return bool(found) and (found == identity or not str(item.netns).startswith("/proc/"))
+    current = "" if attachment.netns is None else namespace_at(str(attachment.netns))
+    return bool(current) and (current == identity or not str(attachment.netns).startswith("/proc/"))
 
 
-def _finding(item: ContainerAttachment) -> FindingReport:
-    labels = (fqdn.partition(".")[0] for fqdn in item.fqdns)  # Podman also registers the short id as a name
-    name = next((label for label in labels if label != short_id(item.container)), short_id(item.container))
-    addresses = ", ".join(str(address.ip) for address in item.addresses)
-    if item.network is None:
+def _finding(attachment: ContainerAttachment) -> FindingReport:
+    labels = (fqdn.partition(".")[0] for fqdn in attachment.fqdns)  # Podman also registers the short id as a name
+    name = next((label for label in labels if label != short_id(attachment.container)), short_id(attachment.container))
+    addresses = ", ".join(str(address.ip) for address in attachment.addresses)
+    if attachment.network is None:
         lost = codes.INTERFACE_LOST.finding(
-            THIS_HOST, name=name, interface=item.interface, addresses=addresses, container=quote(item.container)
+            THIS_HOST,
+            name=name,
+            interface=attachment.interface,
+            addresses=addresses,
+            container=quote(attachment.container),
         )
     else:
-        lost = codes.RUNTIME_INTERFACE_LOST.finding(THIS_HOST, name=name, interface=item.interface, addresses=addresses)
-    return {**lost, "Container": {"ID": item.container, "Name": name}}
+        lost = codes.RUNTIME_INTERFACE_LOST.finding(
+            THIS_HOST, name=name, interface=attachment.interface, addresses=addresses
+        )
+    return {**lost, "Container": {"ID": attachment.container, "Name": name}}

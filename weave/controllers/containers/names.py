@@ -34,7 +34,7 @@ class NameRegistrar:
         store: Store,
         mesh: MeshService,
         record_store: RecordStore | None,
-        me: PeerName,
+        local_peer: PeerName,
         removed: RemovedNames,
         is_restored: bool,
     ) -> None:
@@ -44,7 +44,7 @@ class NameRegistrar:
         self._store = store
         self._mesh = mesh
         self._record_store = record_store
-        self._me = me
+        self._local_peer = local_peer
         self._registered: set[bytes] = set()
         """The keys of the local entries."""
 
@@ -112,12 +112,12 @@ class NameRegistrar:
         """
         if self._record_store is None:
             return []
-        found = [
+        keys = [
             self._record_store.remove(owner, None, address)
             for owner in (container, container + SHARED_SUFFIX)
             for address in ((None,) if addresses is None else addresses)
         ]
-        return [Delete(TABLE, key) for keys in found for key in keys]
+        return [Delete(TABLE, key) for keys in keys for key in keys]
 
     def withdrawal(self, registered: Sequence[Change]) -> list[Change]:
         """Return the state file changes that delete these DNS names. The caller stores them, then calls `publish`."""
@@ -155,5 +155,5 @@ class NameRegistrar:
             self._registered.add(key)
             self._removed.discard(key)
         if self._record_store is not None:
-            self._record_store.entries_changed([(self._me, key, value)])
+            self._record_store.entries_changed([(self._local_peer, key, value)])
         self._mesh.publish(CHANNEL, key, value)

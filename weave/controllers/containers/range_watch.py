@@ -20,13 +20,13 @@ class RangeWatch:
     """Polls the routing table and keeps one warning for each route that overlaps a container range."""
 
     def __init__(
-        self, datapath: Datapath, ranges: Sequence[IPNetwork], held: Callable[[], Collection[IPAddress]]
+        self, datapath: Datapath, ranges: Sequence[IPNetwork], allocated: Callable[[], Collection[IPAddress]]
     ) -> None:
-        """Watch for routes that overlap the container ranges; `held` returns the locally allocated addresses."""
+        """Watch for routes that overlap the container ranges; `allocated` returns the locally allocated addresses."""
         self.warnings: list[str] = []
         self._datapath = datapath
         self._ranges = ranges
-        self._held = held
+        self._allocated = allocated
         self.reconciler = Reconciler(
             "route-overlaps",
             self._poll,
@@ -35,17 +35,17 @@ class RangeWatch:
         )
 
     async def _poll(self) -> None:
-        held = frozenset(self._held())
-        found = [
+        held = frozenset(self._allocated())
+        warnings = [
             warning(route, range_)
             for range_ in self._ranges
             for route in self._datapath.routes_into(range_)
             if is_harmful(route, range_, held)
         ]
-        for text in found:
+        for text in warnings:
             if text not in self.warnings:
                 log.warning(text)
-        self.warnings = found
+        self.warnings = warnings
 
 
 def is_inside(route: ForeignRoute, range_: IPNetwork) -> bool:
@@ -53,13 +53,13 @@ def is_inside(route: ForeignRoute, range_: IPNetwork) -> bool:
     return is_within(route.destination, range_)
 
 
-def is_harmful(route: ForeignRoute, range_: IPNetwork, held: Collection[IPAddress]) -> bool:
+def is_harmful(route: ForeignRoute, range_: IPNetwork, allocated: Collection[IPAddress]) -> bool:
     """Return whether a host route diverts container traffic away from the bridge.
 
     A route is harmless if its device has an IP from this host's IPAM. Such a device connects containers that use
     `weave-ipam` with another CNI plugin.
     """
-    return is_inside(route, range_) and not any(address in held for address in route.addresses)
+    return is_inside(route, range_) and not any(address in allocated for address in route.addresses)
 
 
 def warning(route: ForeignRoute, range_: IPNetwork) -> str:

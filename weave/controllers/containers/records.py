@@ -45,7 +45,7 @@ class ContainerLocks:
                 self.locks[container] = (lock, users - 1)
 
 
-def ident_of(container: str, interface: str) -> str:
+def owner_id_of(container: str, interface: str) -> str:
     """Return the IPAM owner id for the addresses of one container interface."""
     return container if interface == DEFAULT_INTERFACE else f"{container}/{interface}"
 
@@ -55,7 +55,7 @@ def attachment_key(attachment: ContainerAttachment) -> Key:
     return attachment.container, attachment.interface
 
 
-class Records:
+class AttachmentRecords:
     """Stores this host's attachments: one record for each container interface that is attached to weave."""
 
     def __init__(
@@ -147,7 +147,7 @@ async def _rows_of_earlier_releases(store: Store) -> dict[Key, ContainerAttachme
     return {attachment_key(row): row for row in rows if row.netns is not None}
 
 
-async def grants_of(store: Store, copies: RuntimeCopies) -> dict[Key, AssignedAddresses]:
+async def assigned_addresses_of(store: Store, copies: RuntimeCopies) -> dict[Key, AssignedAddresses]:
     """Return the recorded MACs and addresses of all attachments, for the datapath to adopt after a restart."""
     rows = [*await read_attachments(store), *(await _current_copies(store, copies)).values()]
     return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in rows}

@@ -22,11 +22,11 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
+    AttachmentRecords,
     ContainerLocks,
-    Records,
     attachment_key,
     endpoint_of,
-    ident_of,
+    owner_id_of,
     without_labels,
 )
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
@@ -40,13 +40,13 @@ from weave.net import Datapath
 log = logging.getLogger("weave.containers")
 
 
-class Recovery:
+class ContainerRecovery:
     """Reconciles the stored attachment records with the kernel's interfaces when the router starts."""
 
     def __init__(
         self,
         *,
-        records: Records,
+        records: AttachmentRecords,
         datapath: Datapath,
         address_manager: AddressManager,
         name_registrar: NameRegistrar,
@@ -107,7 +107,7 @@ class Recovery:
         for address in stored.addresses:
             if address.ip not in kept:
                 with suppress(NotFound):
-                    await self._address_manager.release(ident_of(*attachment_key(stored)), address.ip)
+                    await self._address_manager.release(owner_id_of(*attachment_key(stored)), address.ip)
                 await self._name_registrar.remove(stored.container, None, address.ip)
                 continue
             for fqdn in sorted(set(stored.fqdns).difference(current.fqdns)):
@@ -128,7 +128,7 @@ class Recovery:
     async def _adopt(self, attachment: ContainerAttachment, stored: ContainerAttachment | None) -> None:
         """Store the current record of a running container. The state file has the record `stored`, if any."""
         unclaimed = [address for address in attachment.addresses if stored is None or address not in stored.addresses]
-        stolen = [address for address in unclaimed if self._is_held_by_another(attachment, address)]
+        stolen = [address for address in unclaimed if self._is_allocated_to_another(attachment, address)]
         if stolen:
             await self._remove_addresses(attachment, stolen, "the address is in use by this host or a local container")
             kept = tuple(address for address in attachment.addresses if address not in stolen)
@@ -161,10 +161,10 @@ class Recovery:
             )
             return []
 
-    def _is_held_by_another(self, found: ContainerAttachment, address: IPInterface) -> bool:
+    def _is_allocated_to_another(self, attachment: ContainerAttachment, address: IPInterface) -> bool:
         """Return whether IPAM or an attachment record assigns this IP to a different owner on this host."""
-        key = attachment_key(found)
-        return self._address_manager.is_held_by_another(ident_of(*key), address.ip) or any(
+        key = attachment_key(attachment)
+        return self._address_manager.is_allocated_to_another(owner_id_of(*key), address.ip) or any(
             address.ip == held.ip
             for other, attachment in self._records.attached.items()
             if other != key
@@ -172,23 +172,23 @@ class Recovery:
         )
 
     async def _remove_addresses(
-        self, found: ContainerAttachment, addresses: Sequence[IPInterface], reason: object
+        self, attachment: ContainerAttachment, addresses: Sequence[IPInterface], reason: object
     ) -> None:
         """Remove conflicting IP addresses from a container that has no record in the state file."""
         log.warning(
             "address conflict: removing the IP from a container that is not recorded in the state file",
             extra=fields(
-                container=found.container,
-                interface=found.interface,
+                container=attachment.container,
+                interface=attachment.interface,
                 addresses=",".join(map(str, addresses)),
                 reason=reason,
             ),
         )
         try:
-            await self._datapath.remove_addresses(found.container, found.interface, None, addresses)
+            await self._datapath.remove_addresses(attachment.container, attachment.interface, None, addresses)
         except EnvironmentFailure as exc:
             log.warning(
-                "cannot remove an address from a container", extra=fields(container=found.container, reason=exc)
+                "cannot remove an address from a container", extra=fields(container=attachment.container, reason=exc)
             )
 
     async def claim_orphans(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -205,7 +205,7 @@ class Recovery:
                     (
                         orphan,
                         address,
-                        self._address_manager.reserve(ident_of(*attachment_key(orphan)), SpecificAddress(address)),
+                        self._address_manager.reserve(owner_id_of(*attachment_key(orphan)), SpecificAddress(address)),
                     )
                 )
             except WeaveError as exc:

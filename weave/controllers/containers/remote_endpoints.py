@@ -63,7 +63,8 @@ class AnnouncedAddresses:
         touched: dict[IPAddress, None] = {}
         for change in changes:
             entry = (change.owner, change.key)
-            before, now = self._of_entry.pop(entry, frozenset()), _addresses(change)
+            before = self._of_entry.pop(entry, frozenset())
+            now = _addresses(change)
             if now:
                 self._of_entry[entry] = now
             for address in before - now:
@@ -89,6 +90,8 @@ def _addresses(change: ChannelChange) -> frozenset[IPAddress]:
     if change.value is None:
         return frozenset()
     try:
-        return frozenset(each.ip for each in decode_endpoint(change.owner, change.key, change.value).addresses)
+        return frozenset(
+            interface.ip for interface in decode_endpoint(change.owner, change.key, change.value).addresses
+        )
     except RemoteError:
         return frozenset()  # the link manager counts and logs it

@@ -59,9 +59,9 @@ async def rollback_on_error() -> AsyncIterator[AsyncExitStack]:
 
 
 @contextmanager
-def shielded(what: str) -> Iterator[None]:
+def shielded(subject: str) -> Iterator[None]:
     """Shield the `with` block from cancellation; raise `EnvironmentFailure` after `FINISH_DEADLINE_S`."""
     with trio.move_on_after(FINISH_DEADLINE_S, shield=True) as scope:
         yield
     if scope.cancelled_caught:
-        raise EnvironmentFailure(f"{what} did not finish within {FINISH_DEADLINE_S:g} s; try again")
+        raise EnvironmentFailure(f"{subject} did not finish within {FINISH_DEADLINE_S:g} s; try again")

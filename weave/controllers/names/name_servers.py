@@ -19,7 +19,7 @@ from weave.api import codes
 from weave.api.legacy_text import read_errors
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL
 from weave.controllers.synced import Synced
 from weave.dns import DnsConfig, DnsServer, RecordStore
@@ -179,7 +179,7 @@ class NameServers:
         servers: dict[PeerName, IPAddress] = {}
         for endpoint in self._endpoints():
             fitting = sorted(address.ip for address in endpoint.addresses if address.version == version)
-            if fitting and endpoint.container == EXPOSE_IDENT and endpoint.peer not in (None, *silent):
+            if fitting and endpoint.container == EXPOSE_OWNER_ID and endpoint.peer not in (None, *silent):
                 servers[PeerName(str(endpoint.peer))] = fitting[0]
         return next_servers(servers, self._local_peer)
 

@@ -22,7 +22,7 @@ from weave.api.report import EndpointReport
 from weave.api.trace import StepReport
 from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Cluster
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import endpoint_report
 from weave.controllers.containers.range_watch import is_inside
 from weave.controllers.disk import Persister
@@ -235,7 +235,7 @@ class Clusters:
                 "addresses": [str(address.ip) for address in endpoint.addresses],
                 "mac": endpoint.mac,
                 "labels": dict(endpoint.labels),
-                "host": endpoint.container == EXPOSE_IDENT,
+                "host": endpoint.container == EXPOSE_OWNER_ID,
                 "kubernetes_labels": self._importer.pod_labels(endpoint.peer, endpoint.mac).value,
             }
             for endpoint in table.endpoints()
@@ -463,7 +463,7 @@ class Clusters:
         }
         for peer, due in self._closing.items():
             if now >= due:
-                self._inter_cluster.disconnect(peer, Reason.CLUSTER_LEFT.sentence)
+                self._inter_cluster.disconnect(peer, Reason.CLUSTER_LEFT.message)
             else:
                 self._cleanup.trigger_at(due)
 
@@ -542,7 +542,7 @@ class Clusters:
 
     def _failed_peers(self) -> Iterator[str]:
         for target in self._inter_cluster.core.targets():
-            is_failing = target.state in ("failed", "retrying") and Reason.SELF_CONNECTION.sentence not in target.info
+            is_failing = target.state in ("failed", "retrying") and Reason.SELF_CONNECTION.message not in target.info
             if target.user and target.address in self._cluster_peers and is_failing:
                 yield f"cannot connect to --cluster-peer {target.address}: {target.info}"
 

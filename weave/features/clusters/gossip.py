@@ -87,7 +87,7 @@ def decode_entry(_cluster: Cluster, value: bytes) -> Versioned[Registration]:
         expect_int(body.get("v"), "the version of a cluster", 1, MAX_VERSION),
         Registration(
             expect_bool(body.get("j"), "the state of a cluster"),
-            expect_str(body.get("i", ""), "the ID of a cluster", most=ID_CHARACTERS),
+            expect_str(body.get("i", ""), "the ID of a cluster", max_len=ID_CHARACTERS),
             expect_int(body.get("g", 0), "the generation of a cluster", 0, MAX_VERSION // 2),
         ),
     )

@@ -62,10 +62,10 @@ class Bundles:
 
     async def _fetch(self, peer: PeerName) -> Files:
         first = await self._calls.call(peer, {"o": "bundle", "i": 0})
-        chunks = [expect_bytes(first.get("z"), "a piece", most=CHUNK_BYTES)]
+        chunks = [expect_bytes(first.get("z"), "a piece", max_len=CHUNK_BYTES)]
         for number in range(1, expect_int(first.get("n"), "the chunk count", high=MAX_CHUNKS)):
             response = await self._calls.call(peer, {"o": "bundle", "i": number})
-            chunks.append(expect_bytes(response.get("z"), "a piece", most=CHUNK_BYTES))
+            chunks.append(expect_bytes(response.get("z"), "a piece", max_len=CHUNK_BYTES))
         return unpack_files(b"".join(chunks))
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:

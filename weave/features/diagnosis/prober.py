@@ -340,7 +340,8 @@ class Prober:
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._call(dst, {"o": "count", "w": capture})
             rows = [
-                expect_list(row, "a count", size=3) for row in expect_list(body.get("c"), "hops", most=MAX_COUNTED_HOPS)
+                expect_list(row, "a count", size=3)
+                for row in expect_list(body.get("c"), "hops", max_len=MAX_COUNTED_HOPS)
             ]
             hops = [decode_hop([dst.host, *row]) for row in rows]
             return _without_idle_tunnels(
@@ -421,7 +422,7 @@ def _probe(request: Body) -> ProbeFilter:
     protocol = request.get("p")
     if protocol not in TRANSPORTS:
         raise WireError("invalid capture request: the protocol must be tcp, udp or icmp")
-    marks = expect_list(request.get("m"), "marks", most=MAX_MARKS)
+    marks = expect_list(request.get("m"), "marks", max_len=MAX_MARKS)
     source, destination = decode_address(request.get("f")), decode_address(request.get("t"))
     if source.version != destination.version:
         raise WireError("invalid capture request: the addresses must be of the same IP version")

@@ -278,13 +278,13 @@ def decode_network(value: bytes) -> DockerNetwork:
             expect_str(body.get("n"), "the name of a network"),
             tuple(
                 parse_network(expect_str(subnet, "a subnet"))
-                for subnet in expect_list(body.get("s"), "subnets", most=MAX_SUBNETS)
+                for subnet in expect_list(body.get("s"), "subnets", max_len=MAX_SUBNETS)
             ),
             tuple(
                 parse_address(expect_str(address, "an address"))
-                for address in expect_list(body.get("f", []), "static IPs", most=MAX_STATIC)
+                for address in expect_list(body.get("f", []), "static IPs", max_len=MAX_STATIC)
             ),
-            tuple(map(_decode_service, expect_list(body.get("c", []), "Compose services", most=MAX_SERVICES))),
+            tuple(map(_decode_service, expect_list(body.get("c", []), "Compose services", max_len=MAX_SERVICES))),
         )
     except LocalError as exc:
         raise WireError(str(exc)) from exc
@@ -292,8 +292,8 @@ def decode_network(value: bytes) -> DockerNetwork:
 
 def _decode_service(value: object) -> tuple[str, str]:
     texts = [
-        expect_str(text, "a Compose service", most=MAX_SERVICE_CHARACTERS)
-        for text in expect_list(value, "a Compose service", most=2)
+        expect_str(text, "a Compose service", max_len=MAX_SERVICE_CHARACTERS)
+        for text in expect_list(value, "a Compose service", max_len=2)
     ]
     if len(texts) != 2:
         raise WireError("invalid Compose service entry: expected the service's name and a hash of its configuration")

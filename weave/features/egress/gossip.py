@@ -29,8 +29,8 @@ def decode_rule(address: IPAddress, value: bytes) -> Versioned[EgressRule]:
     if "f" not in body:
         return Versioned(version, None)
     selectors = [
-        expect_str(selector, "a selector", most=MAX_SELECTOR_CHARACTERS)
-        for selector in expect_list(body["f"], "selectors", most=MAX_SELECTORS)
+        expect_str(selector, "a selector", max_len=MAX_SELECTOR_CHARACTERS)
+        for selector in expect_list(body["f"], "selectors", max_len=MAX_SELECTORS)
     ]
     try:
         return Versioned(version, egress_rule(str(address), selectors, decode_owners(body)))

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, host_of, ip_network, is_address, parse_address
 from weave.api.egress import EgressRule, labelled_addresses
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.vip.election import VipRequest
 from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import ConnectionView, PeerView
@@ -31,7 +31,7 @@ def clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[
     rules = tuple(rules)
     selected = list[EgressClient]()
     for endpoint in endpoints:
-        if endpoint.container != EXPOSE_IDENT and (by_version := egress_ips(rules, endpoint)) is not None:
+        if endpoint.container != EXPOSE_OWNER_ID and (by_version := egress_ips(rules, endpoint)) is not None:
             selected += [
                 EgressClient(endpoint, address, by_version.get(address.version)) for address in endpoint.addresses
             ]

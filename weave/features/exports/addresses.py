@@ -74,7 +74,7 @@ class ClusterSetIps:
         for key in missing if is_leader else ():
             with trio.fail_after(ALLOCATION_TIMEOUT_S):
                 addresses = [
-                    (await self._address_manager.fulfil(IDENT + key, request)).ip
+                    (await self._address_manager.allocate(IDENT + key, request)).ip
                     for request in self._address_manager.expand([DEFAULT_REQUEST])
                 ]
             if key not in self._addresses:

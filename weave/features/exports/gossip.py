@@ -105,8 +105,8 @@ def encode_export(export: Export) -> bytes:
 def read_export(value: object) -> Export:
     """Validate the decoded map of an export; raise `WireError` if it is invalid or exceeds a limit."""
     body = expect_map(value, "an export")
-    ports = tuple(map(_port, expect_list(body.get("ports"), "the ports", most=MAX_PORTS)))
-    families = expect_list(body.get("families"), "the IP families", most=2)
+    ports = tuple(map(_port, expect_list(body.get("ports"), "the ports", max_len=MAX_PORTS)))
+    families = expect_list(body.get("families"), "the IP families", max_len=2)
     if families not in ([4], [6], [4, 6]):
         raise WireError("invalid service export: the IP families should be [4], [6] or [4, 6]")
     properties = _texts(body, "properties")
@@ -120,7 +120,7 @@ def read_export(value: object) -> Export:
         _texts(body, "annotations"),
         tuple(
             _backend(backend, len(ports))
-            for backend in expect_list(body.get("backends"), "the backends on one host", most=MAX_BACKENDS)
+            for backend in expect_list(body.get("backends"), "the backends on one host", max_len=MAX_BACKENDS)
         ),
     )
 
@@ -171,8 +171,8 @@ def _texts(body: Mapping[str, object], key: str) -> dict[str, str]:
     if len(values) > MAX_METADATA_ENTRIES:
         raise WireError(f"{len(values)} {key} exceed the limit of {MAX_METADATA_ENTRIES}")
     return {
-        expect_str(name, f"a key of the {key}", most=MAX_METADATA_CHARACTERS): expect_str(
-            text, f"a value of the {key}", most=MAX_METADATA_CHARACTERS
+        expect_str(name, f"a key of the {key}", max_len=MAX_METADATA_CHARACTERS): expect_str(
+            text, f"a value of the {key}", max_len=MAX_METADATA_CHARACTERS
         )
         for name, text in sorted(values.items())
     }
@@ -188,7 +188,7 @@ def decode_addresses(_key: str, value: bytes) -> Versioned[tuple[IPAddress, ...]
     body = expect_map(unpack(value), "an import")
     return Versioned(
         expect_int(body.get("v"), "the version of an import", 1, MAX_VERSION),
-        tuple(map(_address, expect_list(body.get("a", []), "ClusterSet IPs", most=2))) or None,
+        tuple(map(_address, expect_list(body.get("a", []), "ClusterSet IPs", max_len=2))) or None,
     )
 
 

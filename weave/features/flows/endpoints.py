@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from weave.addresses import IPAddress, IPNetwork, ip_interface
 from weave.api.flows import FlowEndpointReport
 from weave.api.report import EndpointReport
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.labels import pod_of
 
 MAX_REMOVED = 10_000
@@ -109,7 +109,7 @@ class EndpointNames:
         """Return whether an address belongs to a container. Unknown addresses in an IPAM range count as containers."""
         endpoint = self._endpoints.get(address)
         if endpoint is not None:
-            return endpoint["ContainerID"] != EXPOSE_IDENT
+            return endpoint["ContainerID"] != EXPOSE_OWNER_ID
         return self._is_in_range(address)
 
     def _is_in_range(self, address: IPAddress) -> bool:
@@ -118,7 +118,7 @@ class EndpointNames:
     def _named(self, endpoint: EndpointReport, address: IPAddress) -> FlowEndpointReport:
         pod = pod_of(endpoint["Labels"])
         names = [] if self._names is None else self._names(address)
-        if endpoint["ContainerID"] == EXPOSE_IDENT:
+        if endpoint["ContainerID"] == EXPOSE_OWNER_ID:
             name = endpoint["NickName"]
         elif pod is not None:
             name = "/".join(pod)

@@ -35,7 +35,7 @@ def encode_query(query: FlowQuery) -> Mapping[str, Plain]:
 
 def decode_query(body: Mapping[str, object]) -> FlowQuery:
     """Decode the query of a peer; raise `WireError` if it is invalid."""
-    source, destination, port = (expect_str(body.get(name, ""), "a filter", most=MAX_TEXT) for name in "ftp")
+    source, destination, port = (expect_str(body.get(name, ""), "a filter", max_len=MAX_TEXT) for name in "ftp")
     try:
         return FlowQuery(
             source,
@@ -97,7 +97,7 @@ def decode_requests(body: Mapping[str, object], host: str) -> list[RequestCountR
     """Decode a host's HTTP request counts, which older versions omit; raise `WireError` if they are invalid."""
     rows = [
         expect_list(row, "a number of requests", size=3)
-        for row in expect_list(body.get("r", []), "numbers of requests", most=MAX_REQUEST_COUNTS)
+        for row in expect_list(body.get("r", []), "numbers of requests", max_len=MAX_REQUEST_COUNTS)
     ]
     return [
         {
@@ -112,13 +112,13 @@ def decode_requests(body: Mapping[str, object], host: str) -> list[RequestCountR
 
 def decode_flows(body: Mapping[str, object], host: str) -> tuple[list[FlowReport], int, str]:
     """Decode a host's flows, the count of omitted flows, and any warning; raise `WireError` if invalid."""
-    endpoints = [_endpoint(row) for row in expect_list(body.get("e"), "ends", most=2 * MAX_FLOWS)]
-    flows = [_flow(row, endpoints, host) for row in expect_list(body.get("f"), "flows", most=MAX_FLOWS)]
+    endpoints = [_endpoint(row) for row in expect_list(body.get("e"), "ends", max_len=2 * MAX_FLOWS)]
+    flows = [_flow(row, endpoints, host) for row in expect_list(body.get("f"), "flows", max_len=MAX_FLOWS)]
     return flows, expect_int(body.get("n"), "a number of flows"), _text(body.get("w"))
 
 
 def _text(value: object) -> str:
-    text = expect_str(value, "a text", most=MAX_TEXT)
+    text = expect_str(value, "a text", max_len=MAX_TEXT)
     if not text.isprintable():
         raise WireError("invalid string in a flow message: unprintable characters")
     return text

@@ -317,7 +317,7 @@ class Revocations:
         """Revoke all invitations, and disconnect the peers that do not get the new password."""
         for mesh in self._meshes:
             mesh.invitations.revoke_all()
-            mesh.evict(self._gate.is_kept, Reason.PASSWORD_REPLACED.sentence)
+            mesh.evict(self._gate.is_kept, Reason.PASSWORD_REPLACED.message)
 
     def _adopted(self) -> None:
         """Pass the new keys to the tunnels after a revocation, and schedule the removal of tunnels to revoked hosts.

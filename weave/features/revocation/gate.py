@@ -78,7 +78,7 @@ class RevocationGate(Gate):
         self.keyring = self.keyring.expire(psks)
         for link, neighbour in self._neighbours.items():
             if neighbour.psk in psks:
-                link.close(Reason.WRONG_PASSWORD.sentence)
+                link.close(Reason.WRONG_PASSWORD.message)
         self.on_expired()
 
     def psks(self) -> tuple[bytes, ...]:

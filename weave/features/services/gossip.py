@@ -147,7 +147,7 @@ def decode_definition(name: str, value: bytes) -> Versioned[Service]:
 
 def _service(name: str, body: Mapping[str, object]) -> Service:
     def texts(key: str, what: str, limit: int = MAX_ADDRESSES) -> list[str]:
-        return [expect_str(text, what) for text in expect_list(body.get(key, []), f"{what}s of {name}", most=limit)]
+        return [expect_str(text, what) for text in expect_list(body.get(key, []), f"{what}s of {name}", max_len=limit)]
 
     addresses = tuple(map(parse_interface, texts("a", "the service IP")))
     if not all(is_unicast(address.ip) for address in addresses):
@@ -160,7 +160,7 @@ def _service(name: str, body: Mapping[str, object]) -> Service:
     spec = ServiceSpec(
         name,
         ports,
-        expect_str(body.get("m"), "a backend selector", most=1000),
+        expect_str(body.get("m"), "a backend selector", max_len=1000),
         _check(body, ports),
         expect_bool(body.get("s", False), "sticky"),
         expect_bool(body.get("n", False), "near"),
@@ -207,12 +207,12 @@ def decode_backends(value: bytes) -> tuple[Backend, ...]:
     masqueraded, draining = (
         {
             expect_bytes(address, "an address")
-            for address in expect_list(body.get(key, []), "backends", most=MAX_BACKENDS)
+            for address in expect_list(body.get(key, []), "backends", max_len=MAX_BACKENDS)
         }
         for key in ("h", "d")
     )
     return tuple(
-        _backend(row, masqueraded, draining) for row in expect_list(body.get("b"), "backends", most=MAX_BACKENDS)
+        _backend(row, masqueraded, draining) for row in expect_list(body.get("b"), "backends", max_len=MAX_BACKENDS)
     )
 
 
@@ -222,7 +222,7 @@ def _backend(row: object, masqueraded: Collection[bytes], draining: Collection[b
         address = ip_address(expect_bytes(packed, "an address"))
     except ValueError as exc:
         raise WireError("invalid backend address: expected 4 or 16 bytes") from exc
-    reason = expect_str(text, "a reason", most=MAX_REASON_CHARACTERS)
+    reason = expect_str(text, "a reason", max_len=MAX_REASON_CHARACTERS)
     if not is_unicast(address) or not reason.isprintable():
         raise WireError(f"invalid backend {address}: not unicast, or its status text is not printable")
     is_masqueraded = address.packed in masqueraded

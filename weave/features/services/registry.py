@@ -77,7 +77,7 @@ class ServiceRegistry:
                 await self._create(spec, requests or (DEFAULT_REQUEST,), external_ips)
                 return None
             added = [
-                await self._address_manager.fulfil(OWNER_PREFIX + spec.name, request)
+                await self._address_manager.allocate(OWNER_PREFIX + spec.name, request)
                 for request in (_further_subnets(present, spec, requests) if from_label else ())
             ]
             service = Service(spec, (*present.addresses, *added), external_ips)
@@ -150,7 +150,7 @@ class ServiceRegistry:
             if isinstance(request, SpecificAddress) and request.interface.ip in used:
                 raise Conflict(f"{request.interface.ip} is the address of another service; choose another --address")
         try:
-            addresses = [await self._address_manager.fulfil(owner_id, request) for request in expanded]
+            addresses = [await self._address_manager.allocate(owner_id, request) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
             await self._store(Service(spec, tuple(addresses), external_ips))
         except BaseException:

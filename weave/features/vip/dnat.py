@@ -12,7 +12,7 @@ import trio
 from weave.addresses import IPAddress, IPNetwork
 from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendTracker, PoolSnapshot
@@ -233,7 +233,7 @@ class DnatController:
         bridges = [
             (peer, address)
             for peer, endpoint in endpoints
-            if endpoint.container == EXPOSE_IDENT
+            if endpoint.container == EXPOSE_OWNER_ID
             for address in endpoint.addresses
         ]
         on_link = {address.network for peer, address in bridges if peer == self._me}

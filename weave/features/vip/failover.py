@@ -175,5 +175,5 @@ class FailureDetector:
         return expect_bool(reply.get("sees"), "the result of a VIP probe")
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
-        vip = decode_vip(expect_bytes(request.get("address"), "a VIP", most=16))
+        vip = decode_vip(expect_bytes(request.get("address"), "a VIP", max_len=16))
         return {"sees": await self._is_answered(vip), "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE}

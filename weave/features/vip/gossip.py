@@ -93,11 +93,11 @@ def _legacy_text(reason: Reason) -> str:
 
 def _decode_reason(body: Mapping[str, object]) -> Reason | None:
     """Decode the reason of a claim. For an older or newer router without a known code, translate or keep its text."""
-    text = expect_str(body.get("p", ""), "the reason in a VIP claim", most=MAX_REASON_CHARACTERS)
+    text = expect_str(body.get("p", ""), "the reason in a VIP claim", max_len=MAX_REASON_CHARACTERS)
     code = expect_str(body.get("c", ""), "the code of a reason")
     data = tuple(
-        expect_str(value, "the data of a reason", most=MAX_REASON_CHARACTERS)
-        for value in expect_list(body.get("a", []), "the data of a reason", most=MAX_REASON_DATA)
+        expect_str(value, "the data of a reason", max_len=MAX_REASON_CHARACTERS)
+        for value in expect_list(body.get("a", []), "the data of a reason", max_len=MAX_REASON_DATA)
     )
     if code in TEMPLATES and len(data) >= TEMPLATES[Code(code)].count("{}"):
         return Reason(Code(code), data)
@@ -120,7 +120,7 @@ def decode_host(value: bytes) -> HostEntry:
     return HostEntry(
         frozenset(
             expect_bytes(mac, "a MAC", size=MAC_BYTES).hex(":")
-            for mac in expect_list(body.get("m"), "MACs", most=MAX_MACS)
+            for mac in expect_list(body.get("m"), "MACs", max_len=MAX_MACS)
         ),
         expect_bool(body.get("d", False), "the drain flag"),
     )
@@ -135,8 +135,8 @@ def decode_owners(body: Mapping[str, object]) -> OwnerPolicy:
     """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
     preferred, excluded = (
         [
-            expect_str(nickname, "a nickname", most=MAX_NICKNAME_CHARACTERS)
-            for nickname in expect_list(body.get(key, []), "nicknames", most=MAX_NAMED_HOSTS)
+            expect_str(nickname, "a nickname", max_len=MAX_NICKNAME_CHARACTERS)
+            for nickname in expect_list(body.get(key, []), "nicknames", max_len=MAX_NAMED_HOSTS)
         ]
         for key in ("hp", "hx")
     )

@@ -228,7 +228,7 @@ class ConnectionHandover:
             results = await self._run_in_thread(conntrack.refresh_established, _read_entries(request["refresh"]))
             return {"established": bytes(results)}
         elif "send" in request:
-            names = expect_list(request.get("to"), "the receivers", most=MAX_RECEIVERS)
+            names = expect_list(request.get("to"), "the receivers", max_len=MAX_RECEIVERS)
             peers = frozenset(PeerName(expect_str(name, "a receiver")) for name in names)
             receivers = dict.fromkeys(_read_vips(request["send"]), peers)
             if expect_bool(request.get("first"), "the round of a handover"):
@@ -245,7 +245,7 @@ def _read_entries(value: object) -> list[NatEntry]:
 
 
 def _read_vips(value: object) -> list[IPAddress]:
-    return [decode_vip(expect_bytes(vip, "a VIP")) for vip in expect_list(value, "VIPs", most=VIPS_PER_REQUEST)]
+    return [decode_vip(expect_bytes(vip, "a VIP")) for vip in expect_list(value, "VIPs", max_len=VIPS_PER_REQUEST)]
 
 
 def _chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:

@@ -15,7 +15,7 @@ from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
 from weave.addresses import IPNetwork
-from weave.ipam.blocks import AddressRange
+from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.modes import Consensus, InitMode, Observer, Seed
 from weave.ipam.bootstrap.paxos import Paxos, Vote
@@ -24,14 +24,14 @@ from weave.ipam.encoding.entries import (
     JOINING,
     BootstrapEntry,
     EntryKeys,
-    HintEntry,
+    FreeSpaceEntry,
     InitialAllocationEntry,
     JoiningEntry,
     ObserverEntry,
     VoteEntry,
     encode_observer,
 )
-from weave.ipam.encoding.rows import Rows
+from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.limits import SEED_COPIES
 from weave.ipam.outbox import PendingEffects
 from weave.names import PeerName
@@ -47,25 +47,25 @@ class Bootstrap:
 
     def __init__(
         self,
-        me: PeerName,
-        address_range: AddressRange,
+        local_peer: PeerName,
+        address_range: AllocationRange,
         mode: InitMode,
         vote: Vote | None,
         rng: "Random",
         outbox: PendingEffects,
     ) -> None:
-        self.paxos = Paxos(me, mode.expected if isinstance(mode, Consensus) else 0, vote, rng)
-        self.hints: dict[PeerName, HintEntry] = {}
+        self.paxos = Paxos(local_peer, mode.expected if isinstance(mode, Consensus) else 0, vote, rng)
+        self.free_space_hints: dict[PeerName, FreeSpaceEntry] = {}
         self.targets: frozenset[PeerName] = frozenset()
         """The peers that the operator configured this peer to connect to."""
         self._joining: set[PeerName] = set()
         """The remote peers that yield to another ring."""
-        self._me = me
+        self._local_peer = local_peer
         self._address_range = address_range
         self.mode = mode
         self._outbox = outbox
         self._keys = EntryKeys(address_range)
-        self._rows = Rows(address_range)
+        self._rows = RowCodec(address_range)
         self._durable_vote = self.paxos.vote
         """The last stored vote. A vote without a promise need not be stored."""
         self._published: dict[PeerName, InitialAllocation] = {}
@@ -80,8 +80,8 @@ class Bootstrap:
         match entry:
             case InitialAllocationEntry(initial):
                 _set(self._published, peer, initial)
-            case HintEntry():
-                _set(self.hints, peer, entry if entry.ring_id else None)
+            case FreeSpaceEntry():
+                _set(self.free_space_hints, peer, entry if entry.ring_id else None)
             case JoiningEntry(is_joining):
                 (self._joining.add if is_joining else self._joining.discard)(peer)
             case ObserverEntry(network):
@@ -92,7 +92,7 @@ class Bootstrap:
                 if vote is not None and network == self._address_range.network:
                     self.paxos.receive(peer, vote)
                 else:
-                    self.paxos.lost(peer)
+                    self.paxos.forget_peer(peer)
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Update the set of reachable remote peers."""
@@ -108,7 +108,7 @@ class Bootstrap:
         so an existing ring would have been discovered.
         """
         is_observer_waiting = any(peer in self._reachable for peer in self._observers)
-        self.paxos.want(is_needed and self.paxos.is_elector, is_observer_waiting, now)
+        self.paxos.set_demand(is_needed and self.paxos.is_elector, is_observer_waiting, now)
         initial = self._choose(is_synced)
         if initial is None and self._may_elect(is_synced):
             self.paxos.step(now)
@@ -129,7 +129,7 @@ class Bootstrap:
         if is_over or not self.paxos.is_elector:
             self._outbox.publish(self._keys.vote, None)
             return
-        promise = replace(self.paxos.vote, wants=False)
+        promise = replace(self.paxos.vote, has_waiting_requests=False)
         if promise != self._durable_vote:
             self._outbox.persist([self._rows.vote(promise)])
             self._durable_vote = promise
@@ -138,14 +138,14 @@ class Bootstrap:
     def _choose(self, is_synced: bool) -> InitialAllocation | None:
         """Return the initial allocation of the ring to join, or None if there is no ring yet."""
         if isinstance(self.mode, Seed):
-            return InitialAllocation.among(self._address_range.network, self.mode.names)
+            return InitialAllocation.divide_among(self._address_range.network, self.mode.names)
         local = {initial.ring_id: initial for initial in self._known() if self._has_local_range(initial)}
         live = self._live_rings()
         if live:
             return max((local[ring] for ring in live if ring in local), key=self.precedence, default=None)
         decision = self.paxos.decision()
         if decision is not None:
-            return InitialAllocation.among(self._address_range.network, decision)
+            return InitialAllocation.divide_among(self._address_range.network, decision)
         return max(local.values(), key=self.precedence, default=None) if is_synced else None
 
     def _may_elect(self, is_synced: bool) -> bool:
@@ -166,11 +166,13 @@ class Bootstrap:
         The first `SEED_COPIES` peers, sorted by name, publish the allocation immediately. Any other peer waits for a
         hold-off timer, and then publishes the allocation only if fewer than `SEED_COPIES` peers have published it.
         """
-        copies = sum(peer < self._me and other.ring_id == local.ring_id for peer, other in self._published.items())
+        copies = sum(
+            peer < self._local_peer and other.ring_id == local.ring_id for peer, other in self._published.items()
+        )
         if copies >= SEED_COPIES:
             return False
-        lower_peers = sum(peer < self._me and peer in self._reachable for peer in local.peers)
-        return is_published or not in_holdoff or (lower_peers < SEED_COPIES and self._me in local.peers)
+        lower_peers = sum(peer < self._local_peer and peer in self._reachable for peer in local.peers)
+        return is_published or not in_holdoff or (lower_peers < SEED_COPIES and self._local_peer in local.peers)
 
     def precedence(self, ring: InitialAllocation, *, is_local: bool = False) -> tuple[int, bool, tuple[int, bytes]]:
         """Return a ring's precedence. If rings compete, only the ring with the highest precedence may allocate.
@@ -199,7 +201,7 @@ class Bootstrap:
         return self._lacks_initial_peer(ring, local) and not self._lacks_initial_peer(other, local)
 
     def _lacks_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
-        members = {*self.ring_peers(ring.ring_id), *([self._me] if ring == local else [])}
+        members = {*self.ring_peers(ring.ring_id), *([self._local_peer] if ring == local else [])}
         return not members.issuperset(ring.peers)
 
     def _is_joining(self, local: InitialAllocation) -> bool:
@@ -210,7 +212,9 @@ class Bootstrap:
         if any(self.predates(local, ring, local) for ring in competing):
             return False
         return any(
-            self.hints[peer].ring_id != local.ring_id for peer in self.targets & self._reachable if peer in self.hints
+            self.free_space_hints[peer].ring_id != local.ring_id
+            for peer in self.targets & self._reachable
+            if peer in self.free_space_hints
         )
 
     def competing_ring(self, local: InitialAllocation) -> tuple[PeerName, InitialAllocation] | None:
@@ -222,13 +226,15 @@ class Bootstrap:
 
     def ring_peers(self, ring_id: bytes) -> list[PeerName]:
         """Return the reachable peers that are known to run this ring, sorted."""
-        return sorted(peer for peer, hint in self.hints.items() if peer in self._reachable and hint.ring_id == ring_id)
+        return sorted(
+            peer for peer, hint in self.free_space_hints.items() if peer in self._reachable and hint.ring_id == ring_id
+        )
 
     def other_range(self) -> tuple[PeerName, IPNetwork] | None:
         """Return a reachable peer with a different `--ipalloc-range`, and that range."""
         ranges = dict(self._other_ranges)
         known = {initial.ring_id: initial for initial in self._known()}
-        for peer, hint in self.hints.items():
+        for peer, hint in self.free_space_hints.items():
             if hint.ring_id in known and not self._has_local_range(known[hint.ring_id]):
                 ranges[peer] = known[hint.ring_id].network
         return min(((peer, network) for peer, network in ranges.items() if peer in self._reachable), default=None)
@@ -237,7 +243,7 @@ class Bootstrap:
         return self._published.values()
 
     def _live_rings(self) -> set[bytes]:
-        return {hint.ring_id for peer, hint in self.hints.items() if peer in self._reachable}
+        return {hint.ring_id for peer, hint in self.free_space_hints.items() if peer in self._reachable}
 
     def _has_local_range(self, initial: InitialAllocation) -> bool:
         return initial.network == self._address_range.network

@@ -45,7 +45,7 @@ class Vote:
 
     expected: int
     """The number of electors that this elector is configured to expect."""
-    wants: bool = False
+    has_waiting_requests: bool = False
     """Whether requests on the elector's host are waiting for the ring."""
     promised: Ballot = NO_BALLOT
     accepted: Ballot = NO_BALLOT
@@ -56,11 +56,11 @@ class Vote:
 class Paxos:
     """A Paxos proposer and acceptor. A non-voting peer passes 0 as the `expected` voter count, and only learns."""
 
-    def __init__(self, me: PeerName, expected: int, stored: Vote | None, rng: "Random") -> None:
-        self.vote = replace(stored or Vote(expected), expected=expected, wants=False)
+    def __init__(self, local_peer: PeerName, expected: int, stored: Vote | None, rng: "Random") -> None:
+        self.vote = replace(stored or Vote(expected), expected=expected, has_waiting_requests=False)
         """The local state, which must be durable before it is published."""
         self.is_elector = expected > 0
-        self._me = me
+        self._local_peer = local_peer
         self._rng = rng
         self._remote_votes: dict[PeerName, Vote] = {}
         self._reachable: frozenset[PeerName] = frozenset()
@@ -74,14 +74,14 @@ class Paxos:
 
     def receive(self, peer: PeerName, vote: Vote) -> None:
         """Process a voter's gossiped Paxos state. The state may be this peer's own, from before a restart."""
-        if peer != self._me:
+        if peer != self._local_peer:
             self._remote_votes[peer] = vote
             return
         local = self.vote
         accepted, value = max((local.accepted, local.value), (vote.accepted, vote.value))
         self.vote = replace(local, promised=max(local.promised, vote.promised), accepted=accepted, value=value)
 
-    def lost(self, peer: PeerName) -> None:
+    def forget_peer(self, peer: PeerName) -> None:
         """Forget a peer's Paxos state. A peer withdraws its vote once it knows the outcome of the election."""
         self._remote_votes.pop(peer, None)
 
@@ -89,11 +89,11 @@ class Paxos:
         """Update the set of reachable remote peers."""
         self._reachable = reachable
 
-    def want(self, is_needed: bool, is_observer_waiting: bool, now: float) -> None:
+    def set_demand(self, is_needed: bool, is_observer_waiting: bool, now: float) -> None:
         """Set whether any request is waiting for the IPAM ring. Paxos ballots start only while a request waits."""
         self._is_observer_waiting = is_observer_waiting
-        if self.vote.wants != is_needed:
-            self.vote = replace(self.vote, wants=is_needed)
+        if self.vote.has_waiting_requests != is_needed:
+            self.vote = replace(self.vote, has_waiting_requests=is_needed)
         if not self._is_needed():
             self._needed_at = self._next_attempt = inf
         elif self._needed_at == inf:
@@ -103,10 +103,10 @@ class Paxos:
         """Run the acceptor and proposer steps that are possible; `vote` then contains the new local state."""
         if not self.is_elector:
             return
-        self._follow()
+        self._act_as_acceptor()
         self._propose(now)
         self._conclude_promise()
-        self._follow()
+        self._act_as_acceptor()
 
     def deadline(self) -> float:
         """Return the time at which `step` must be called if no event occurs first."""
@@ -133,7 +133,7 @@ class Paxos:
     def electors(self) -> list[PeerName]:
         """Return the reachable peers that vote in the Paxos election, sorted."""
         reachable = [peer for peer in self._remote_votes if peer in self._reachable]
-        return sorted([*reachable, *([self._me] if self.is_elector else [])])
+        return sorted([*reachable, *([self._local_peer] if self.is_elector else [])])
 
     def decision(self) -> tuple[PeerName, ...] | None:
         """Return the peers that Paxos chose to share the IPAM range initially; None if there is no decision yet."""
@@ -148,7 +148,7 @@ class Paxos:
 
     # --- acceptor ------------------------------------------------------------------------------------------------
 
-    def _follow(self) -> None:
+    def _act_as_acceptor(self) -> None:
         """Act as Paxos acceptor: promise the highest published ballot, and accept its value if it has one."""
         for vote in self._remote_votes.values():
             if vote.promised > self.vote.promised:
@@ -160,22 +160,26 @@ class Paxos:
     # --- proposer ------------------------------------------------------------------------------------------------
 
     def _is_needed(self) -> bool:
-        return self.vote.wants or self._is_observer_waiting or any(vote.wants for vote in self._remote_votes.values())
+        return (
+            self.vote.has_waiting_requests
+            or self._is_observer_waiting
+            or any(vote.has_waiting_requests for vote in self._remote_votes.values())
+        )
 
     def _propose(self, now: float) -> None:
         """Start a new Paxos ballot, unless this peer is still backing off or waiting for more voters."""
         if now < self._next_attempt:
             return
-        wait = self._wait(now)
+        wait = self._proposal_delay(now)
         if wait > 0:
             self._next_attempt = now + wait
             return
-        self._ballot = Ballot(self.vote.promised.round + 1, self._me)
+        self._ballot = Ballot(self.vote.promised.round + 1, self._local_peer)
         self.vote = replace(self.vote, promised=self._ballot)
         self._next_attempt = now + self._backoff * (1 + self._rng.random())
         self._backoff = min(2 * self._backoff, limits.ELECTION_RETRY_MAX_S)
 
-    def _wait(self, now: float) -> float:
+    def _proposal_delay(self, now: float) -> float:
         """Return the delay before this peer proposes, which lets more voters join and avoids duelling proposers."""
         electors = self.electors()
         if len(electors) < self.quorum:
@@ -183,7 +187,7 @@ class Paxos:
         wait_until = self._needed_at
         if len(electors) < self.vote.expected:
             wait_until += limits.ELECTION_GRACE_S
-        if electors[0] != self._me:
+        if electors[0] != self._local_peer:
             wait_until += limits.PROPOSAL_DELAY_S * (1 + self._rng.random())
         return wait_until - now
 
@@ -205,4 +209,4 @@ class Paxos:
         self.vote = replace(local, accepted=self._ballot, value=value)
 
     def _votes(self) -> Mapping[PeerName, Vote]:
-        return {**self._remote_votes, self._me: self.vote} if self.is_elector else self._remote_votes
+        return {**self._remote_votes, self._local_peer: self.vote} if self.is_elector else self._remote_votes

@@ -12,14 +12,19 @@ from weave.ipam.encoding.codec import encode_initial_allocation
 from weave.ipam.encoding.entries import EntryKeys, encode_hint
 from weave.ipam.limits import HINT_INTERVAL_S, SEED_HOLDOFF_S
 from weave.ipam.outbox import PendingEffects
-from weave.ipam.space import Space
+from weave.ipam.space import AddressPool
 
 
 class RingAdvertisement:
     """Gossips this peer's approximate free address count and, if necessary, the ring's initial allocation."""
 
     def __init__(
-        self, initial: InitialAllocation, keys: EntryKeys, bootstrap: Bootstrap, space: Space, outbox: PendingEffects
+        self,
+        initial: InitialAllocation,
+        keys: EntryKeys,
+        bootstrap: Bootstrap,
+        space: AddressPool,
+        outbox: PendingEffects,
     ) -> None:
         self._initial = initial
         self._encoded = encode_initial_allocation(initial)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from weave import wire
 from weave.addresses import IPNetwork, parse_network
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AddressRange, Block
+from weave.ipam.blocks import AllocationRange, Block
 from weave.ipam.bootstrap.initial_allocation import RING_ID_BYTES, InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.limits import MAX_SEED_PEERS, MAX_VERSION
@@ -19,11 +19,11 @@ from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_na
 MAX_NETWORK_CHARS = 64
 
 
-def fields(value: object, what: str, count: int) -> list[object]:
+def fields(value: object, subject: str, count: int) -> list[object]:
     """Return the first `count` items of a list; raise `WireError` if it has fewer."""
-    items = wire.expect_list(value, what)
+    items = wire.expect_list(value, subject)
     if len(items) < count:
-        raise wire.WireError(f"{what} has too few fields: {len(items)}, expected {count}")
+        raise wire.WireError(f"{subject} has too few fields: {len(items)}, expected {count}")
     return items[:count]
 
 
@@ -47,7 +47,7 @@ def encode_names(names: Sequence[PeerName]) -> bytes:
 
 def decode_names(value: object) -> tuple[PeerName, ...]:
     """Decode a list of peer names, which must be sorted and without duplicates."""
-    encoded = wire.expect_bytes(value, "peer names", most=MAX_SEED_PEERS * PEER_NAME_BYTES)
+    encoded = wire.expect_bytes(value, "peer names", max_len=MAX_SEED_PEERS * PEER_NAME_BYTES)
     parts = [encoded[at : at + PEER_NAME_BYTES] for at in range(0, len(encoded), PEER_NAME_BYTES)]
     names = tuple(map(peer_name_from_bytes, parts))
     if list(names) != sorted(set(names)):
@@ -55,10 +55,10 @@ def decode_names(value: object) -> tuple[PeerName, ...]:
     return names
 
 
-def decode_network(value: object, address_range: AddressRange) -> IPNetwork:
+def decode_network(value: object, address_range: AllocationRange) -> IPNetwork:
     """Decode the CIDR that an IPAM ring divides among its peers; it must have the allocator's address family."""
     try:
-        network = parse_network(wire.expect_str(value, "range", most=MAX_NETWORK_CHARS))
+        network = parse_network(wire.expect_str(value, "range", max_len=MAX_NETWORK_CHARS))
     except LocalError as exc:
         raise RemoteError(str(exc)) from exc
     if network.version != address_range.family:
@@ -66,18 +66,19 @@ def decode_network(value: object, address_range: AddressRange) -> IPNetwork:
     return network
 
 
-def encode_block(address_range: AddressRange, block: Block) -> bytes:
+def encode_block(address_range: AllocationRange, block: Block) -> bytes:
     """Encode a block: its first address and its prefix length."""
     return block.start.to_bytes(address_range.address_bytes) + bytes([address_range.prefix(block)])
 
 
-def decode_block(address_range: AddressRange, value: object) -> Block:
+def decode_block(address_range: AllocationRange, value: object) -> Block:
     """Decode a block within the range."""
     encoded = wire.expect_bytes(value, "block", size=address_range.address_bytes + 1)
     if encoded[-1] > address_range.bits:
         raise RemoteError(f"invalid prefix length of an address block: {encoded[-1]}")
-    start, size = int.from_bytes(encoded[:-1]), 1 << (address_range.bits - encoded[-1])
-    if not address_range.holds(start, size):
+    start = int.from_bytes(encoded[:-1])
+    size = 1 << (address_range.bits - encoded[-1])
+    if not address_range.contains_block(start, size):
         raise RemoteError("invalid address block: outside the IP allocation range")
     return Block(start, size)
 
@@ -104,7 +105,7 @@ def encode_initial_allocation(initial: InitialAllocation) -> bytes:
     return wire.pack([str(initial.network), encode_names(initial.peers)])
 
 
-def decode_initial_allocation(address_range: AddressRange, data: bytes) -> InitialAllocation:
+def decode_initial_allocation(address_range: AllocationRange, data: bytes) -> InitialAllocation:
     """Decode an initial allocation without checking it against the local range."""
     network, peers = fields(wire.unpack(data), "initial allocation", 2)
     names = decode_names(peers)
@@ -119,7 +120,7 @@ def encode_vote(network: IPNetwork, vote: Vote) -> bytes:
         [
             str(network),
             vote.expected,
-            vote.wants,
+            vote.has_waiting_requests,
             _ballot_fields(vote.promised),
             _ballot_fields(vote.accepted),
             encode_names(vote.value),
@@ -127,7 +128,7 @@ def encode_vote(network: IPNetwork, vote: Vote) -> bytes:
     )
 
 
-def decode_vote(address_range: AddressRange, data: bytes) -> tuple[IPNetwork, Vote]:
+def decode_vote(address_range: AllocationRange, data: bytes) -> tuple[IPNetwork, Vote]:
     """Decode a voter's Paxos state and its IPAM range; raise `RemoteError` if the state contradicts itself."""
     network, expected, wants, promised, accepted, value = fields(wire.unpack(data), "vote", 6)
     vote = Vote(

@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 from weave import wire
 from weave.addresses import IPNetwork, ip_network
-from weave.ipam.blocks import AddressRange, Block
+from weave.ipam.blocks import AllocationRange, Block
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding import codec
@@ -62,11 +62,11 @@ class ObserverEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class HintEntry:
+class FreeSpaceEntry:
     """A peer's ring id, and its number of free addresses on a logarithmic scale."""
 
     ring_id: bytes = b""
-    bits: int = 0
+    free_bits: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class JoiningEntry:
     is_joining: bool
 
 
-BootstrapEntry: TypeAlias = InitialAllocationEntry | VoteEntry | ObserverEntry | HintEntry | JoiningEntry
+BootstrapEntry: TypeAlias = InitialAllocationEntry | VoteEntry | ObserverEntry | FreeSpaceEntry | JoiningEntry
 AnyEntry: TypeAlias = RangeEntry | BootstrapEntry
 JOINING = wire.pack([])
 
@@ -84,7 +84,7 @@ JOINING = wire.pack([])
 class EntryKeys:
     """Builds the IPAM gossip keys of one address family, and decodes the gossip entries."""
 
-    def __init__(self, address_range: AddressRange) -> None:
+    def __init__(self, address_range: AllocationRange) -> None:
         suffix = b"%d" % address_range.family
         self.initial, self.vote, self.observer, self.hint, self.joining = (
             prefix + suffix for prefix in (b"seed", b"paxos", b"wish", b"free", b"joining")
@@ -109,7 +109,7 @@ class EntryKeys:
         if key == self.observer:
             return ObserverEntry(None if value is None else self._decode_observer(value))
         if key == self.hint:
-            return HintEntry() if value is None else self._decode_hint(value)
+            return FreeSpaceEntry() if value is None else self._decode_hint(value)
         if key == self.joining:
             return JoiningEntry(value is not None)
         return None
@@ -124,12 +124,14 @@ class EntryKeys:
         (network,) = codec.fields(wire.unpack(value), "observer", 1)
         return codec.decode_network(network, self._address_range)
 
-    def _decode_hint(self, value: bytes) -> HintEntry:
+    def _decode_hint(self, value: bytes) -> FreeSpaceEntry:
         ring_id, bits = codec.fields(wire.unpack(value), "hint", 2)
-        return HintEntry(codec.ring_id_of(ring_id), wire.expect_int(bits, "free bits", 0, self._address_range.bits + 1))
+        return FreeSpaceEntry(
+            codec.ring_id_of(ring_id), wire.expect_int(bits, "free bits", 0, self._address_range.bits + 1)
+        )
 
 
-_FAMILIES = tuple(EntryKeys(AddressRange(ip_network(everything))) for everything in ("0.0.0.0/0", "::/0"))
+_FAMILIES = tuple(EntryKeys(AllocationRange(ip_network(everything))) for everything in ("0.0.0.0/0", "::/0"))
 
 
 def decode_entry(key: bytes, value: bytes) -> AnyEntry | None:
@@ -143,9 +145,9 @@ def encode_range(ring_id: bytes, range_: Range) -> bytes:
     return wire.pack([ring_id, *codec.range_fields(range_)])
 
 
-def encode_hint(ring_id: bytes, bits: int) -> bytes:
+def encode_hint(ring_id: bytes, free_bits: int) -> bytes:
     """Encode the gossip entry with this peer's ring id and its approximate number of free addresses."""
-    return wire.pack([ring_id, bits])
+    return wire.pack([ring_id, free_bits])
 
 
 def encode_observer(network: IPNetwork) -> bytes:

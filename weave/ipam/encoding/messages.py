@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from weave import wire
 from weave.errors import RemoteError
-from weave.ipam.blocks import AddressRange
+from weave.ipam.blocks import AllocationRange
 from weave.ipam.encoding import codec
 from weave.ipam.limits import MAX_ENTRIES_PER_MESSAGE, MAX_IDENT_CHARS, MAX_INTERVALS
 from weave.ipam.ring import Range
@@ -55,7 +55,7 @@ class DenySpace:
 
     nonce: int
     reason: Denial
-    ident: str = ""
+    owner_id: str = ""
     """The ident (usually a container id) that uses the address, if the reason is `IN_USE`."""
     ranges: tuple[Range, ...] = ()
 
@@ -69,7 +69,7 @@ class ViewRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ViewResponse:
     """The response to a `ViewRequest`: the IPAM ring records that the responding peer knows."""
 
     nonce: int
@@ -88,7 +88,7 @@ class HandoverMessage:
     ranges: tuple[Range, ...]
 
 
-Message: TypeAlias = RequestSpace | GrantSpace | DenySpace | ViewRequest | View | HandoverMessage
+Message: TypeAlias = RequestSpace | GrantSpace | DenySpace | ViewRequest | ViewResponse | HandoverMessage
 _REQUEST, _GRANT, _DENY, _VIEW_REQUEST, _VIEW, _HANDOVER = range(1, 7)
 _CARRIERS: tuple[tuple[int, Callable[[int, tuple[Range, ...]], Message]], ...] = (
     (_GRANT, GrantSpace),
@@ -96,13 +96,13 @@ _CARRIERS: tuple[tuple[int, Callable[[int, tuple[Range, ...]], Message]], ...] =
 )
 
 
-def encode(address_range: AddressRange, ring_id: bytes, message: Message) -> bytes:
+def encode(address_range: AllocationRange, ring_id: bytes, message: Message) -> bytes:
     """Encode a message."""
     kind, rest = _body(address_range, message)
     return wire.pack([kind, address_range.family, ring_id, message.nonce, *rest])
 
 
-def decode(address_range: AddressRange, ring_id: bytes, payload: bytes) -> Message | None:
+def decode(address_range: AllocationRange, ring_id: bytes, payload: bytes) -> Message | None:
     """Decode a message; return None if it is not about this ring; raise `RemoteError` if it is invalid."""
     head = wire.expect_list(wire.unpack(payload, max_bytes=MAX_BYTES), "message")
     kind, family, ring, nonce = codec.fields(head, "message", 4)
@@ -111,7 +111,7 @@ def decode(address_range: AddressRange, ring_id: bytes, payload: bytes) -> Messa
     return _decode_body(address_range, kind, wire.expect_int(nonce, "nonce", 0, MAX_NONCE), head[4:])
 
 
-def _body(address_range: AddressRange, message: Message) -> tuple[int, list[wire.Plain]]:
+def _body(address_range: AllocationRange, message: Message) -> tuple[int, list[wire.Plain]]:
     match message:
         case RequestSpace():
             bounds = _interval(address_range, message.low, message.high)
@@ -119,39 +119,39 @@ def _body(address_range: AddressRange, message: Message) -> tuple[int, list[wire
         case GrantSpace():
             return _GRANT, [_ranges(address_range, message.ranges)]
         case DenySpace():
-            return _DENY, [int(message.reason), message.ident, _ranges(address_range, message.ranges)]
+            return _DENY, [int(message.reason), message.owner_id, _ranges(address_range, message.ranges)]
         case ViewRequest():
             return _VIEW_REQUEST, [peer_name_to_bytes(message.peer)]
-        case View():
-            intervals = [_interval(address_range, *each) for each in message.in_use]
+        case ViewResponse():
+            intervals = [_interval(address_range, *interval) for interval in message.in_use]
             return _VIEW, [_ranges(address_range, message.ranges), *([intervals] if intervals else [])]
         case HandoverMessage():
             return _HANDOVER, [_ranges(address_range, message.ranges)]
 
 
-def _decode_body(address_range: AddressRange, kind: object, nonce: int, rest: Sequence[object]) -> Message | None:
+def _decode_body(address_range: AllocationRange, kind: object, nonce: int, rest: Sequence[object]) -> Message | None:
     if kind == _REQUEST:
         low, high = codec.fields(rest, "request for space", 2)
         is_in_use = len(rest) > 2 and wire.expect_bool(rest[2], "use")
         return RequestSpace(nonce, *_decode_interval(address_range, low, high), is_in_use)
     if kind == _VIEW:
         (ranges,) = codec.fields(rest, "ranges", 1)
-        in_use = wire.expect_list(rest[1], "addresses in use", most=MAX_INTERVALS) if len(rest) > 1 else []
-        return View(
+        in_use = wire.expect_list(rest[1], "addresses in use", max_len=MAX_INTERVALS) if len(rest) > 1 else []
+        return ViewResponse(
             nonce,
             _decode_ranges(address_range, ranges),
-            tuple(_decode_interval(address_range, *codec.fields(each, "interval", 2)) for each in in_use),
+            tuple(_decode_interval(address_range, *codec.fields(interval, "interval", 2)) for interval in in_use),
         )
     for code, make in _CARRIERS:
         if kind == code:
             (ranges,) = codec.fields(rest, "ranges", 1)
             return make(nonce, _decode_ranges(address_range, ranges))
     if kind == _DENY:
-        reason, ident, ranges = codec.fields(rest, "denial", 3)
+        reason, owner_id, ranges = codec.fields(rest, "denial", 3)
         return DenySpace(
             nonce,
             Denial(wire.expect_int(reason, "reason", 1, len(Denial))),
-            wire.expect_str(ident, "ident", most=MAX_IDENT_CHARS),
+            wire.expect_str(owner_id, "ident", max_len=MAX_IDENT_CHARS),
             _decode_ranges(address_range, ranges),
         )
     if kind == _VIEW_REQUEST:
@@ -160,12 +160,12 @@ def _decode_body(address_range: AddressRange, kind: object, nonce: int, rest: Se
     return None
 
 
-def _interval(address_range: AddressRange, low: int, high: int) -> list[wire.Plain]:
+def _interval(address_range: AllocationRange, low: int, high: int) -> list[wire.Plain]:
     size = address_range.address_bytes
     return [low.to_bytes(size), high.to_bytes(size + 1)]
 
 
-def _decode_interval(address_range: AddressRange, low: object, high: object) -> tuple[int, int]:
+def _decode_interval(address_range: AllocationRange, low: object, high: object) -> tuple[int, int]:
     first = int.from_bytes(wire.expect_bytes(low, "first address", size=address_range.address_bytes))
     last = int.from_bytes(wire.expect_bytes(high, "last address", size=address_range.address_bytes + 1))
     if not address_range.start <= first < last <= address_range.end:
@@ -173,13 +173,13 @@ def _decode_interval(address_range: AddressRange, low: object, high: object) -> 
     return first, last
 
 
-def _ranges(address_range: AddressRange, ranges: Sequence[Range]) -> list[wire.Plain]:
-    return [[codec.encode_block(address_range, each.block), *codec.range_fields(each)] for each in ranges]
+def _ranges(address_range: AllocationRange, ranges: Sequence[Range]) -> list[wire.Plain]:
+    return [[codec.encode_block(address_range, range_.block), *codec.range_fields(range_)] for range_ in ranges]
 
 
-def _decode_ranges(address_range: AddressRange, value: object) -> tuple[Range, ...]:
-    found = []
-    for item in wire.expect_list(value, "ranges", most=MAX_ENTRIES_PER_MESSAGE):
-        block, *rest = codec.fields(item, "range", 4)
-        found.append(codec.decode_range(codec.decode_block(address_range, block), rest))
-    return tuple(found)
+def _decode_ranges(address_range: AllocationRange, value: object) -> tuple[Range, ...]:
+    ranges = []
+    for encoded in wire.expect_list(value, "ranges", max_len=MAX_ENTRIES_PER_MESSAGE):
+        block, *rest = codec.fields(encoded, "range", 4)
+        ranges.append(codec.decode_range(codec.decode_block(address_range, block), rest))
+    return tuple(ranges)

@@ -18,7 +18,7 @@ from store.changes import Change, Delete, Put
 from weave import wire
 from weave.addresses import IPNetwork
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AddressRange
+from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding import codec, entries
@@ -34,7 +34,7 @@ VOTE_KEY = b"vote"
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class StoredState:
     """The IPAM state that is loaded from the state file at startup."""
 
     initial: InitialAllocation | None
@@ -50,10 +50,10 @@ def table_names(family: int) -> tuple[str, str, str, str]:
     return f"{prefix}.ring", f"{prefix}.used", f"{prefix}.seed", f"{prefix}.paxos"
 
 
-class Rows:
+class RowCodec:
     """Encodes IPAM state changes as database rows, and loads the stored state."""
 
-    def __init__(self, address_range: AddressRange) -> None:
+    def __init__(self, address_range: AllocationRange) -> None:
         self.tables = table_names(address_range.family)
         self._address_range = address_range
         self._keys = entries.EntryKeys(address_range)
@@ -65,7 +65,7 @@ class Rows:
 
     def used(self, address: int, allocation: Allocation) -> Change:
         """Return the database write that stores the allocation of an address."""
-        value = wire.pack([allocation.ident, allocation.prefix])
+        value = wire.pack([allocation.owner_id, allocation.prefix])
         return Put(self._used, address.to_bytes(self._address_range.address_bytes), value)
 
     def reserved(self, address: int, peer: PeerName) -> Change:
@@ -76,7 +76,7 @@ class Rows:
         """Return the database write that deletes the allocation or reservation of an address."""
         return Delete(self._used, address.to_bytes(self._address_range.address_bytes))
 
-    def taken(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
+    def allocated_addresses(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
         """Return the addresses that these database writes would store as in use, each with its allocation."""
         return [
             self._read_used(change.key, change.value)
@@ -92,7 +92,7 @@ class Rows:
         """Return the database write that stores this peer's Paxos vote."""
         return Put(self._paxos, VOTE_KEY, codec.encode_vote(self._address_range.network, vote))
 
-    def read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> Stored:
+    def read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredState:
         """Return the stored state; raise `LocalError` if it is damaged or belongs to another range."""
         try:
             return self._read(tables)
@@ -102,20 +102,20 @@ class Rows:
                 "`weave reset` here and then `weave rmpeer` for this peer on another host"
             ) from exc
 
-    def _read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> Stored:
+    def _read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredState:
         seed = tables.get(self._seed, {}).get(SEED_KEY)
         initial = None if seed is None else codec.decode_initial_allocation(self._address_range, seed)
         if initial is not None:
             self._check_range(initial.network)
         users = [self._read_used(key, value) for key, value in sorted(tables.get(self._used, {}).items())]
-        used = tuple(pair for pair in users if not pair[1].ident.startswith(RESERVED))
+        used = tuple(pair for pair in users if not pair[1].owner_id.startswith(RESERVED))
         reserved = tuple(
-            (address, parse_peer_name(allocation.ident.removeprefix(RESERVED)))
+            (address, parse_peer_name(allocation.owner_id.removeprefix(RESERVED)))
             for address, allocation in users
-            if allocation.ident.startswith(RESERVED)
+            if allocation.owner_id.startswith(RESERVED)
         )
         vote = self._read_vote(tables.get(self._paxos, {}).get(VOTE_KEY))
-        return Stored(initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote)
+        return StoredState(initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote)
 
     def _check_range(self, stored: IPNetwork) -> None:
         if stored != self._address_range.network:
@@ -134,9 +134,9 @@ class Rows:
 
     def _read_used(self, key: bytes, value: bytes) -> tuple[int, Allocation]:
         address = int.from_bytes(wire.expect_bytes(key, "address", size=self._address_range.address_bytes))
-        ident, prefix = codec.fields(wire.unpack(value), "used address", 2)
+        owner_id, prefix = codec.fields(wire.unpack(value), "used address", 2)
         return address, Allocation(
-            wire.expect_str(ident, "ident", most=MAX_IDENT_CHARS),
+            wire.expect_str(owner_id, "ident", max_len=MAX_IDENT_CHARS),
             wire.expect_int(prefix, "prefix", 0, self._address_range.bits),
         )
 

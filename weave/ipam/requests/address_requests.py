@@ -9,20 +9,20 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError
-from weave.ipam.blocks import AddressRange
+from weave.ipam.blocks import AllocationRange
 from weave.ipam.effects import Outcome
-from weave.ipam.encoding.rows import Rows
+from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.errors import AddressNotHeld, AddressTaken, Released
 from weave.ipam.limits import FREED_HOLD_S, MAX_IDENT_CHARS, MAX_PENDING, MIN_SUBNET_ADDRESSES
 from weave.ipam.outbox import PendingEffects
-from weave.ipam.space import Allocation, Skip, Space
+from weave.ipam.space import AddressPool, Allocation, Skip
 
 
 @dataclass(frozen=True, slots=True)
 class AddressRequest:
     """A request for an address from `low` up to (excluding) `high`, with the prefix length of its subnet."""
 
-    ident: str
+    owner_id: str
     """The name under which the address is allocated: a container id, or a fixed name for the host itself."""
     low: int
     high: int
@@ -37,14 +37,14 @@ class AddressRequest:
         return self.low, self.high
 
     def __str__(self) -> str:
-        return f"{self.ident} {self.subnet if self.claimed is None else self.claimed}"
+        return f"{self.owner_id} {self.subnet if self.claimed is None else self.claimed}"
 
 
 class AddressRequests:
     """Validates, serves and queues requests for addresses."""
 
     def __init__(
-        self, address_range: AddressRange, default_subnet: IPNetwork, space: Space, outbox: PendingEffects
+        self, address_range: AllocationRange, default_subnet: IPNetwork, space: AddressPool, outbox: PendingEffects
     ) -> None:
         self.default_subnet = default_subnet
         self.pending: dict[int, AddressRequest] = {}
@@ -54,7 +54,7 @@ class AddressRequests:
         self._address_range = address_range
         self._space = space
         self._outbox = outbox
-        self._rows = Rows(address_range)
+        self._rows = RowCodec(address_range)
         self._networks: tuple[IPNetwork, ...] = ()
         self._static: frozenset[int] = frozenset()
 
@@ -70,7 +70,7 @@ class AddressRequests:
 
     # --- checking ----------------------------------------------------------------------------------------------------
 
-    def allocation(self, ident: str, subnet: IPNetwork | None) -> AddressRequest:
+    def allocation(self, owner_id: str, subnet: IPNetwork | None) -> AddressRequest:
         """Build a request for any free address in a subnet; raise `LocalError` if it is invalid."""
         chosen = self.default_subnet if subnet is None else subnet
         if not self._lies_in_range(chosen):
@@ -80,22 +80,23 @@ class AddressRequests:
         if chosen.num_addresses < MIN_SUBNET_ADDRESSES:
             raise LocalError(f"subnet {chosen} is too small; it should have at least {MIN_SUBNET_ADDRESSES} addresses")
         low, high = self._address_range.hosts(chosen)
-        return AddressRequest(_checked(ident), low, high, chosen.prefixlen, chosen)
+        return AddressRequest(_checked(owner_id), low, high, chosen.prefixlen, chosen)
 
-    def claim(self, ident: str, interface: IPInterface) -> AddressRequest:
+    def claim(self, owner_id: str, interface: IPInterface) -> AddressRequest:
         """Build a request for one specific address; raise `LocalError` if it is invalid."""
         if interface.version != self._address_range.family:
             raise LocalError(f"{interface} is not in the IP family of the range {self._address_range.network}")
-        address, network = int(interface.ip), interface.network
-        return AddressRequest(_checked(ident), address, address + 1, network.prefixlen, network, interface)
+        address = int(interface.ip)
+        network = interface.network
+        return AddressRequest(_checked(owner_id), address, address + 1, network.prefixlen, network, interface)
 
     # --- reading -------------------------------------------------------------------------------------------------
 
-    def lookup(self, ident: str, subnet: IPNetwork | None) -> list[IPInterface]:
-        """Return the addresses of `ident`, in one subnet or all."""
-        held = self._space.of(ident)
-        found = [self._address_range.interface(address, held[address]) for address in sorted(held)]
-        return [each for each in found if subnet is None or each.network == subnet]
+    def lookup(self, owner_id: str, subnet: IPNetwork | None) -> list[IPInterface]:
+        """Return the addresses of `owner_id`, in one subnet or all."""
+        allocated = self._space.of(owner_id)
+        interfaces = [self._address_range.interface(address, allocated[address]) for address in sorted(allocated)]
+        return [interface for interface in interfaces if subnet is None or interface.network == subnet]
 
     def unserved(self) -> Iterator[tuple[int, int]]:
         """Yield each distinct interval `(low, high)` from which a pending request needs an address."""
@@ -103,85 +104,90 @@ class AddressRequests:
 
     # --- serving -------------------------------------------------------------------------------------------------
 
-    def known(self, spec: AddressRequest) -> Outcome:
+    def existing_allocation(self, address_request: AddressRequest) -> Outcome:
         """Answer a request from the existing allocations; return None if it needs a new allocation.
 
         The answer is the IP that the requester already has, or `AddressTaken` if another owner has the claimed IP.
         """
-        if spec.claimed is None:
-            held = self.lookup(spec.ident, spec.subnet)
-            return held[0] if held else None
-        allocation = self._space.allocation(spec.low)
+        if address_request.claimed is None:
+            allocated = self.lookup(address_request.owner_id, address_request.subnet)
+            return allocated[0] if allocated else None
+        allocation = self._space.allocation(address_request.low)
         if allocation is None:
             return None
-        if allocation.ident == spec.ident:
-            return spec.claimed
-        return AddressTaken(f"{spec.claimed.ip} is in use by {allocation.ident}, on this host")
+        if allocation.owner_id == address_request.owner_id:
+            return address_request.claimed
+        return AddressTaken(f"{address_request.claimed.ip} is in use by {allocation.owner_id}, on this host")
 
-    def serve(self, spec: AddressRequest) -> Outcome:
+    def serve(self, address_request: AddressRequest) -> Outcome:
         """Allocate the requested address from this peer's ranges, and return it; None if the request must wait."""
-        if spec.claimed is not None:
-            is_local = spec.low in self._space.owned and not self._space.is_quarantined(spec.low)
-            return self.take(spec, spec.low) if is_local else None
-        address = self._choose(spec)
-        return None if address is None else self.take(spec, address)
+        if address_request.claimed is not None:
+            is_local = address_request.low in self._space.owned and not self._space.is_quarantined(address_request.low)
+            return self.take(address_request, address_request.low) if is_local else None
+        address = self._choose(address_request)
+        return None if address is None else self.take(address_request, address)
 
-    def _choose(self, spec: AddressRequest) -> int | None:
+    def _choose(self, address_request: AddressRequest) -> int | None:
         """Return a free address for a request that claims no specific address."""
-        return self._space.next_free(*spec.bounds, self._exclusions(spec), from_top=self._is_in_network(spec))
+        return self._space.next_free(
+            *address_request.bounds, self._exclusions(address_request), from_top=self._is_in_network(address_request)
+        )
 
-    def _is_in_network(self, spec: AddressRequest) -> bool:
+    def _is_in_network(self, address_request: AddressRequest) -> bool:
         """Return whether a request is for the subnet of an isolated network."""
-        return any(spec.subnet.subnet_of(network) for network in self._networks)  # type: ignore[arg-type]
+        return any(address_request.subnet.subnet_of(network) for network in self._networks)  # type: ignore[arg-type]
 
-    def _exclusions(self, spec: AddressRequest) -> Skip:
+    def _exclusions(self, address_request: AddressRequest) -> Skip:
         """Return the function that determines which addresses this request must skip, such as reserved static IPs."""
-        networks = () if self._is_in_network(spec) else self._networks
+        networks = () if self._is_in_network(address_request) else self._networks
 
         def excluded(address: int) -> tuple[int, int] | None:
             for network in networks:
-                first, last = int(network.network_address), int(network.broadcast_address)
+                first = int(network.network_address)
+                last = int(network.broadcast_address)
                 if first <= address <= last:
                     return first, last + 1
             return (address, address + 1) if address in self._static else None
 
         return excluded
 
-    def take(self, spec: AddressRequest, address: int) -> IPInterface:
+    def take(self, address_request: AddressRequest, address: int) -> IPInterface:
         """Allocate an address to the request's owner (`ident`)."""
-        allocation = Allocation(spec.ident, spec.prefix)
+        allocation = Allocation(address_request.owner_id, address_request.prefix)
         self._space.take(address, allocation)
         self._outbox.persist([self._rows.used(address, allocation)])
-        return self._address_range.interface(address, spec.prefix)
+        return self._address_range.interface(address, address_request.prefix)
 
-    def is_outside(self, spec: AddressRequest) -> bool:
+    def is_outside(self, address_request: AddressRequest) -> bool:
         """Return whether the requested static IP lies outside the IPAM range, so that no peer owns it."""
-        return spec.claimed is not None and not self._address_range.contains(spec.low)
+        return address_request.claimed is not None and not self._address_range.contains(address_request.low)
 
-    def wait(self, request: int, spec: AddressRequest) -> None:
+    def wait(self, request: int, address_request: AddressRequest) -> None:
         """Queue a request until it can be served."""
         if len(self.pending) >= MAX_PENDING:
             raise LocalError(f"{len(self.pending)} address requests are already pending; try again later")
-        self.pending[request] = spec
+        self.pending[request] = address_request
 
     def serve_pending(self) -> None:
         """Answer all waiting requests that can be served now."""
         for request, spec in list(self.pending.items()):
-            outcome = self.known(spec) or self.serve(spec)
+            outcome = self.existing_allocation(spec) or self.serve(spec)
             if outcome is not None:
                 self.end(request, outcome)
 
     def serve_last_resort(self, bounds: tuple[int, int]) -> None:
-        """Serve pending requests with fallback addresses (`Space.last_resort`), because no peer has free addresses.
+        """Serve pending requests with fallback addresses (`fallback_address`), because no peer has free addresses.
 
         Only requests for the interval `bounds` are served, and only if they do not claim a specific IP.
         """
         for request, spec in list(self.pending.items()):
             if spec.bounds == bounds and spec.claimed is None:
-                address = self._space.last_resort(*bounds, self._exclusions(spec), from_top=self._is_in_network(spec))
+                address = self._space.fallback_address(
+                    *bounds, self._exclusions(spec), from_top=self._is_in_network(spec)
+                )
                 if address is None:
                     return
-                self.end(request, self.known(spec) or self.take(spec, address))
+                self.end(request, self.existing_allocation(spec) or self.take(spec, address))
 
     def cancel(self, request: int) -> None:
         """Drop a pending request without answering it."""
@@ -196,19 +202,19 @@ class AddressRequests:
 
     # --- releasing -----------------------------------------------------------------------------------------------
 
-    def release(self, request: int, ident: str, address: IPAddress | None, now: float) -> None:
-        """Release one address of `ident`. Without `address`, release all addresses and fail its pending requests."""
-        held = sorted(self._space.of(ident))
+    def release(self, request: int, owner_id: str, address: IPAddress | None, now: float) -> None:
+        """Release one address of `owner_id`. Without `address`, release all addresses and fail its pending requests."""
+        allocated = sorted(self._space.of(owner_id))
         if address is not None:
             spec = int(address) if address.version == self._address_range.family else -1
-            if spec not in held:
-                raise AddressNotHeld(f"{address} is not allocated to {ident}")
-            held = [spec]
+            if spec not in allocated:
+                raise AddressNotHeld(f"{address} is not allocated to {owner_id}")
+            allocated = [spec]
         else:
-            self._drop_waiting(ident)
-        for each in held:
-            self._space.drop(each, now + FREED_HOLD_S)
-        self._outbox.persist([self._rows.unused(each) for each in held])
+            self._drop_waiting(owner_id)
+        for allocated_address in allocated:
+            self._space.drop(allocated_address, now + FREED_HOLD_S)
+        self._outbox.persist([self._rows.unused(allocated_address) for allocated_address in allocated])
         self._outbox.answer(request, None)
 
     def refuse_waiting(self, reason: str) -> None:
@@ -216,10 +222,10 @@ class AddressRequests:
         for request in list(self.pending):
             self.end(request, LocalError(reason))
 
-    def _drop_waiting(self, ident: str) -> None:
+    def _drop_waiting(self, owner_id: str) -> None:
         for request, spec in list(self.pending.items()):
-            if spec.ident == ident:
-                self.end(request, Released(f"{ident} was released before it got an address"))
+            if spec.owner_id == owner_id:
+                self.end(request, Released(f"{owner_id} was released before it got an address"))
 
     def _lies_in_range(self, subnet: IPNetwork) -> bool:
         if subnet.version != self._address_range.family:
@@ -228,8 +234,8 @@ class AddressRequests:
         return self._address_range.start <= first and first + subnet.num_addresses <= self._address_range.end
 
 
-def _checked(ident: str) -> str:
-    """Return the container ID `ident`; raise `LocalError` if it is empty, too long or not printable."""
-    if not 0 < len(ident) <= MAX_IDENT_CHARS or not ident.isprintable():
+def _checked(owner_id: str) -> str:
+    """Return the container ID `owner_id`; raise `LocalError` if it is empty, too long or not printable."""
+    if not 0 < len(owner_id) <= MAX_IDENT_CHARS or not owner_id.isprintable():
         raise LocalError(f"the container id for an address must have 1 to {MAX_IDENT_CHARS} printable characters")
-    return ident
+    return owner_id

@@ -45,30 +45,30 @@ class _HandoverState:
 class Handover:
     """Transfers this peer's address ranges to a successor, and passes the result to the callback `end`."""
 
-    def __init__(self, me: PeerName, ownership: Ownership, rng: "Random", send: Send, end: End) -> None:
+    def __init__(self, local_peer: PeerName, ownership: Ownership, rng: "Random", send: Send, on_done: End) -> None:
         self.is_leaving = False
-        self._me = me
+        self._local_peer = local_peer
         self._ownership = ownership
         self._rng = rng
         self._send = send
-        self._end = end
+        self._on_done = on_done
         self._handover: _HandoverState | None = None
 
     def start(self, request: int, ring_peers: Iterable[PeerName], now: float) -> None:
         """Start handing this peer's ranges to one of `ring_peers`; finish at once if there is no range or no peer."""
         if self._handover is not None:
-            self._end(self._handover.request, 0)
+            self._on_done(self._handover.request, 0)
         self.is_leaving = True
         self._handover = None
         candidates = sorted(ring_peers, key=self._size_and_name)[: limits.SUCCESSOR_CANDIDATES]
         if not candidates or not self._ownership.segments:
-            self._end(request, 0)
+            self._on_done(request, 0)
             return
         self._handover = _HandoverState(
             request, self._rng.randint(1, MAX_NONCE), now + limits.SUCCESSOR_CHOICE_S, set(candidates)
         )
 
-    def answered(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
+    def record_reply(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
         """Record a candidate successor's reply to the `ViewRequest`; return False if no reply was expected.
 
         `stays` is False if the candidate is also leaving the network.
@@ -129,18 +129,20 @@ class Handover:
     def _transfer(self, handover: _HandoverState, successor: PeerName, now: float) -> None:
         """Record in the IPAM ring that the successor now owns all of this peer's address ranges."""
         segments = list(self._ownership.segments)
-        handover.successor, handover.count = successor, sum(segment.size for segment in segments)
-        handover.ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._me))
-        handover.resend_at, handover.deadline = now, now + limits.HANDOVER_TIMEOUT_S
+        handover.successor = successor
+        handover.count = sum(segment.size for segment in segments)
+        handover.ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._local_peer))
+        handover.resend_at = now
+        handover.deadline = now + limits.HANDOVER_TIMEOUT_S
         self._ownership.merge(handover.ranges)
 
     def _send_ranges(self, handover: _HandoverState) -> None:
         assert handover.successor is not None
-        rest = [each for each in handover.ranges if not self._ownership.is_published_by_owner(each)]
+        rest = [range_ for range_ in handover.ranges if not self._ownership.is_published_by_owner(range_)]
         for at in range(0, len(rest), limits.MAX_ENTRIES_PER_MESSAGE):
             part = tuple(rest[at : at + limits.MAX_ENTRIES_PER_MESSAGE])
             self._send(handover.successor, HandoverMessage(handover.nonce, part))
 
     def _finish(self, handover: _HandoverState) -> None:
         self._handover = None
-        self._end(handover.request, handover.count)
+        self._on_done(handover.request, handover.count)

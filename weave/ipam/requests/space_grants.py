@@ -22,8 +22,10 @@ SHOWN_RANGES = 32
 class SpaceGrants:
     """Grants or denies other peers' requests for address space."""
 
-    def __init__(self, me: PeerName, ownership: Ownership, reachable: Callable[[], frozenset[PeerName]]) -> None:
-        self._me = me
+    def __init__(
+        self, local_peer: PeerName, ownership: Ownership, reachable: Callable[[], frozenset[PeerName]]
+    ) -> None:
+        self._local_peer = local_peer
         self._ownership = ownership
         self._reachable = reachable
         self._grants: OrderedDict[tuple[PeerName, int], GrantSpace] = OrderedDict()
@@ -59,7 +61,7 @@ class SpaceGrants:
         segment, block = grant
         if ownership.ring.written >= MAX_WRITTEN and block != segment.range.block:
             return []
-        return [ownership.ring.transfer(segment, block, peer, self._me)]
+        return [ownership.ring.transfer(segment, block, peer, self._local_peer)]
 
     def _grant_reclaim(self, peer: PeerName, request: RequestSpace) -> list[Range]:
         """Return the ownership transfers that let `peer` reclaim the IPs of its containers.
@@ -69,8 +71,8 @@ class SpaceGrants:
         """
         if self._ownership.ring.written >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
             return []
-        found = islice(self._unused(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
-        return [self._ownership.ring.transfer(segment, block, peer, self._me) for segment, block in found]
+        blocks = islice(self._unused(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
+        return [self._ownership.ring.transfer(segment, block, peer, self._local_peer) for segment, block in blocks]
 
     def _unused(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[Segment, Block]]:
         """Yield the CIDR blocks between `low` and `high` that this peer owns and can transfer to `peer`.
@@ -78,9 +80,11 @@ class SpaceGrants:
         The blocks contain no IP that is in use on this host, or on a reachable host other than `peer`. Each block is
         paired with the segment of the IPAM ring that contains the block.
         """
-        space, others = self._ownership.space, self._reachable() - {peer}
+        space = self._ownership.space
+        others = self._reachable() - {peer}
         for segment in self._ownership.segments:
-            start, end = max(low, segment.start), min(high, segment.end)
+            start = max(low, segment.start)
+            end = min(high, segment.end)
             if start >= end:
                 continue
             used = [
@@ -92,11 +96,12 @@ class SpaceGrants:
                 yield from ((segment, block) for block in blocks_between(first, last))
 
     def _deny(self, request: RequestSpace) -> DenySpace:
-        space, ring = self._ownership.space, self._ownership.ring
+        space = self._ownership.space
+        ring = self._ownership.ring
         if not space.owned.count(request.low, request.high):
-            owners = tuple(ring.around(request.low, request.high, SHOWN_RANGES))
+            owners = tuple(ring.overlapping(request.low, request.high, SHOWN_RANGES))
             return DenySpace(request.nonce, Denial.NOT_OWNER, ranges=owners)
         allocation = space.allocation(request.low) if request.high - request.low == 1 else None
         if allocation is not None:
-            return DenySpace(request.nonce, Denial.IN_USE, allocation.ident)
+            return DenySpace(request.nonce, Denial.IN_USE, allocation.owner_id)
         return DenySpace(request.nonce, Denial.NONE_FREE)

@@ -28,14 +28,14 @@ Weights: TypeAlias = dict[PeerName, float]
 
 
 @dataclass(slots=True)
-class Search:
+class SpaceSearch:
     """The state of the search for a peer that can grant free space in one address interval."""
 
     queried: PeerName | None = None
     nonce: int = 0
     deadline: float = inf
     denied: set[PeerName] = field(default_factory=set)
-    is_silent: dict[PeerName, bool] = field(default_factory=dict)
+    is_unresponsive: dict[PeerName, bool] = field(default_factory=dict)
     """For each queried peer, whether its answer is outstanding. False means that the peer has denied the request."""
     retry_at: float = 0.0
     backoff: float = limits.SPACE_BACKOFF_S
@@ -47,8 +47,8 @@ class Search:
         """
         for peer in tuple(peers):
             self.denied.discard(peer)
-            if self.is_silent.get(peer) is False:
-                del self.is_silent[peer]
+            if self.is_unresponsive.get(peer) is False:
+                del self.is_unresponsive[peer]
 
     def wake(self, now: float) -> None:
         """Reset the backoff, so that this search for free addresses queries the peers again immediately."""
@@ -70,18 +70,20 @@ class SpaceRequests:
 
     def __init__(self, rng: "Random") -> None:
         self._rng = rng
-        self._searches: dict[Bounds, Search] = {}
+        self._searches: dict[Bounds, SpaceSearch] = {}
         self._in_use: frozenset[Bounds] = frozenset()
         self._sent: OrderedDict[tuple[PeerName, int], Bounds] = OrderedDict()
 
-    def keep(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
+    def set_needed(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
         """Set the address intervals to request from other peers. Requests that are already in progress continue.
 
         `needed` lists the intervals in which free addresses are needed. `in_use` lists the intervals to reclaim because
         local containers already use their addresses.
         """
         self._in_use = frozenset(in_use)
-        self._searches = {bounds: self._searches.get(bounds) or Search() for bounds in (*needed, *sorted(self._in_use))}
+        self._searches = {
+            bounds: self._searches.get(bounds) or SpaceSearch() for bounds in (*needed, *sorted(self._in_use))
+        }
 
     def wake(self, peers: Iterable[PeerName], now: float) -> None:
         """Ask these peers for address space again, because they may have free addresses now."""
@@ -90,19 +92,19 @@ class SpaceRequests:
             search.forget_denials(peers)
             search.wake(now)
 
-    def step(self, weigh: Callable[[Bounds], Weights], now: float) -> list[SpaceStep]:
+    def step(self, weights_for: Callable[[Bounds], Weights], now: float) -> list[SpaceStep]:
         """Advance the searches for free addresses that are due, and return their next steps.
 
         A search that is still waiting has no step.
         """
         steps = []
         for bounds, search in self._searches.items():
-            step = self._step(bounds, search, weigh, now)
+            step = self._step(bounds, search, weights_for, now)
             if step is not None:
                 steps.append(step)
         return steps
 
-    def answered(self, peer: PeerName, nonce: int, *, granted: bool, is_postponed: bool = False) -> Bounds | None:
+    def record_reply(self, peer: PeerName, nonce: int, *, granted: bool, is_postponed: bool = False) -> Bounds | None:
         """Process a peer's reply to a space request; return the requested interval, or None if no request matches.
 
         A peer that postpones the request has not reported whether it has free addresses, so the peer counts as not
@@ -112,11 +114,11 @@ class SpaceRequests:
         search = None if bounds is None else self._searches.get(bounds)
         if search is None:
             return bounds
-        search.is_silent[peer] = is_postponed
+        search.is_unresponsive[peer] = is_postponed
         if search.nonce == nonce:
             search.queried = None
         if granted:
-            search.forget_denials(search.is_silent)
+            search.forget_denials(search.is_unresponsive)
             search.backoff = limits.SPACE_BACKOFF_S
         else:
             search.denied.add(peer)
@@ -124,7 +126,12 @@ class SpaceRequests:
 
     def awaited(self) -> set[PeerName]:
         """Return the peers that have not answered a space request."""
-        return {peer for search in self._searches.values() for peer, is_silent in search.is_silent.items() if is_silent}
+        return {
+            peer
+            for search in self._searches.values()
+            for peer, is_silent in search.is_unresponsive.items()
+            if is_silent
+        }
 
     def deadline(self) -> float:
         """Return the time at which `step` must next be called."""
@@ -133,27 +140,29 @@ class SpaceRequests:
             default=inf,
         )
 
-    def _step(self, bounds: Bounds, search: Search, weigh: Callable[[Bounds], Weights], now: float) -> SpaceStep | None:
+    def _step(
+        self, bounds: Bounds, search: SpaceSearch, weights_for: Callable[[Bounds], Weights], now: float
+    ) -> SpaceStep | None:
         if search.queried is not None and now >= search.deadline:
             search.denied.add(search.queried)
-            search.is_silent[search.queried] = True
+            search.is_unresponsive[search.queried] = True
             search.queried = None
         if search.queried is not None or now < search.retry_at:
             return None
-        weights = {peer: weight for peer, weight in weigh(bounds).items() if peer not in search.denied}
+        weights = {peer: weight for peer, weight in weights_for(bounds).items() if peer not in search.denied}
         if not weights:
             search.denied.clear()
             search.retry_at = now + search.backoff
             search.backoff = min(2 * search.backoff, limits.SPACE_BACKOFF_MAX_S)
             return SpaceStep(bounds)
-        search.queried = self._draw(weights)
-        search.is_silent.setdefault(search.queried, True)
+        search.queried = self._pick_peer(weights)
+        search.is_unresponsive.setdefault(search.queried, True)
         search.nonce = self._rng.randint(1, MAX_NONCE)
         search.deadline = now + limits.SPACE_REQUEST_TIMEOUT_S
         self._remember(search.queried, search.nonce, bounds)
         return SpaceStep(bounds, search.queried, RequestSpace(search.nonce, *bounds, bounds in self._in_use))
 
-    def _draw(self, weights: Weights) -> PeerName:
+    def _pick_peer(self, weights: Weights) -> PeerName:
         point = self._rng.random() * sum(weights.values())
         for peer in sorted(weights):
             point -= weights[peer]

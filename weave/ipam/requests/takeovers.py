@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from weave.errors import LocalError
 from weave.ipam import limits
 from weave.ipam.effects import Outcome
-from weave.ipam.encoding.messages import MAX_NONCE, Denial, DenySpace, Message, View, ViewRequest
+from weave.ipam.encoding.messages import MAX_NONCE, Denial, DenySpace, Message, ViewRequest, ViewResponse
 from weave.ipam.intervals import Intervals
 from weave.ipam.ownership import Ownership
 from weave.names import PeerName
@@ -43,19 +43,19 @@ class Takeover:
 class Takeovers:
     """Takes over the ranges of dead peers, and passes the result of each takeover to the callback `end`."""
 
-    def __init__(self, me: PeerName, ownership: Ownership, rng: "Random", send: Send, end: End) -> None:
-        self._me = me
+    def __init__(self, local_peer: PeerName, ownership: Ownership, rng: "Random", send: Send, on_done: End) -> None:
+        self._local_peer = local_peer
         self._ownership = ownership
         self._rng = rng
         self._send = send
-        self._end = end
+        self._on_done = on_done
         self._takeovers: dict[int, Takeover] = {}
 
     def take_over(self, request: int, peer: PeerName) -> None:
         """Start taking over the ranges of another peer, which must be unreachable."""
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
-    def view_for(self, source: PeerName, query: ViewRequest) -> View | DenySpace:
+    def view_for(self, source: PeerName, query: ViewRequest) -> ViewResponse | DenySpace:
         """Answer a `ViewRequest` with the known ring records, starting with those that `query.peer` owns or wrote.
 
         The sender is either taking over the ranges of `query.peer` or syncing its own ranges. If the sender and this
@@ -63,27 +63,30 @@ class Takeovers:
         """
         for request, takeover in list(self._takeovers.items()):
             if takeover.peer == query.peer and source != query.peer:
-                if source < self._me:
+                if source < self._local_peer:
                     return DenySpace(query.nonce, Denial.IN_USE)
                 self._abort(request, source)
-        ranges = sorted(self._ownership.ring.ranges(), key=lambda each: query.peer not in (each.owner, each.writer))
+        ranges = sorted(
+            self._ownership.ring.ranges(), key=lambda range_: query.peer not in (range_.owner, range_.writer)
+        )
         in_use = self._in_use_of(query.peer) if query.peer == source else ()
-        return View(query.nonce, tuple(ranges[: limits.MAX_ENTRIES_PER_MESSAGE]), in_use)
+        return ViewResponse(query.nonce, tuple(ranges[: limits.MAX_ENTRIES_PER_MESSAGE]), in_use)
 
     def _in_use_of(self, peer: PeerName) -> tuple[tuple[int, int], ...]:
         """Return the intervals of a dead peer's ranges that contain IPs still in use on some host."""
-        ring, space = self._ownership.ring, self._ownership.space
-        found = Intervals(
+        ring = self._ownership.ring
+        space = self._ownership.space
+        in_use = Intervals(
             (address, address + 1)
             for address, peers in space.announced()
             if peer in peers or ring.at(address).owner == peer
         )
-        for address in ring.address_range.only(space.unowned):
+        for address in ring.address_range.within_range(space.unowned):
             if ring.at(address).owner == peer:
-                found.add(address, address + 1)
-        return found.condensed(limits.MAX_INTERVALS)
+                in_use.add(address, address + 1)
+        return in_use.condensed(limits.MAX_INTERVALS)
 
-    def view_received(self, peer: PeerName, view: View) -> bool:
+    def view_received(self, peer: PeerName, view: ViewResponse) -> bool:
         """Record a peer's response to a `ViewRequest`; return whether the response was expected."""
         for takeover in self._takeovers.values():
             if takeover.nonce == view.nonce and peer in takeover.waiting:
@@ -104,20 +107,22 @@ class Takeovers:
 
     def _abort(self, request: int, taker: PeerName) -> None:
         takeover = self._takeovers.pop(request)
-        self._end(request, LocalError(f"rmpeer aborted: {taker} is taking over the ranges of {takeover.peer}"))
+        self._on_done(request, LocalError(f"rmpeer aborted: {taker} is taking over the ranges of {takeover.peer}"))
 
     def _take(self, peer: PeerName, now: float) -> int:
         segments = self._ownership.ring.of(peer)
         for segment in segments:
             self._ownership.space.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
-        self._ownership.merge(self._ownership.ring.transfer_all(segments, self._me, self._me, limits.TAKEOVER_BUMP))
+        self._ownership.merge(
+            self._ownership.ring.transfer_all(segments, self._local_peer, self._local_peer, limits.TAKEOVER_BUMP)
+        )
         self._ownership.reserve_for(peer)
         return sum(segment.size for segment in segments)
 
     def quarantine_taken(self, now: float) -> None:
         """Restart the quarantine of ranges taken over from dead peers, because a router restart loses the timers."""
         for segment in self._ownership.segments:
-            if segment.range.writer == self._me and segment.range.version:
+            if segment.range.writer == self._local_peer and segment.range.version:
                 self._ownership.space.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
 
     # --- time ----------------------------------------------------------------------------------------------------
@@ -136,14 +141,15 @@ class Takeovers:
                 if ring_peers is None:
                     continue
                 takeover.waiting = set(ring_peers)
-                takeover.resend_at, takeover.deadline = now, now + limits.VIEW_TIMEOUT_S
+                takeover.resend_at = now
+                takeover.deadline = now + limits.VIEW_TIMEOUT_S
             takeover.waiting &= reachable
             if takeover.waiting and now < takeover.deadline:
                 self._request_views(takeover, now)
                 continue
             del self._takeovers[request]
             is_alive = takeover.peer in reachable
-            self._end(request, alive_error(takeover.peer) if is_alive else self._take(takeover.peer, now))
+            self._on_done(request, alive_error(takeover.peer) if is_alive else self._take(takeover.peer, now))
 
     def _request_views(self, takeover: Takeover, now: float) -> None:
         if now >= takeover.resend_at:
@@ -153,7 +159,7 @@ class Takeovers:
 
     def deadline(self) -> float:
         """Return the time at which `step` must next be called."""
-        return min((min(each.deadline, each.resend_at) for each in self._takeovers.values()), default=inf)
+        return min((min(takeover.deadline, takeover.resend_at) for takeover in self._takeovers.values()), default=inf)
 
     def cancel(self, request: int) -> None:
         """Cancel a takeover, unless it is complete."""

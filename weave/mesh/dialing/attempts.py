@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Literal
 
-from weave.mesh.dialing.backoff import RESET_AFTER_UP_S, Backoff
+from weave.mesh.dialing.backoff import RESET_AFTER_UP_S, DialBackoff
 from weave.mesh.dialing.dial_address import key_host
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class DialAttempt:
     dialled_at: float | None = None
     failures: int = 0
     reason: str = ""
-    backoff: Backoff = field(default_factory=Backoff)
+    backoff: DialBackoff = field(default_factory=DialBackoff)
     yielded_at: float = -inf
 
     @property

@@ -26,7 +26,7 @@ RESET_AFTER_UP_S = 60.0
 """A connection that stays up for this long resets the backoff."""
 
 
-class Backoff:
+class DialBackoff:
     """The exponential backoff between the dials of one address."""
 
     __slots__ = ("_mean",)

@@ -43,10 +43,10 @@ MAX_BLOCKED = 1024
 class Discovery:
     """The peers known from the topology, and the neighbours selected from them for dialling."""
 
-    def __init__(self, me: PeerName, rng: Random, full_mesh_peers: int) -> None:
-        self._me = me
+    def __init__(self, local_peer: PeerName, rng: Random, full_mesh_peers: int) -> None:
+        self._local_peer = local_peer
         self._rng = rng
-        self._bound = full_mesh_peers
+        self._full_mesh_limit = full_mesh_peers
         self._known: dict[PeerName, tuple[str, ...]] = {}
         self._sides: list[Side] | None = None
         self._is_sparse = False
@@ -66,7 +66,7 @@ class Discovery:
         """Replace the known peers and their addresses; return whether anything changed."""
         if len(peers) > MAX_PEERS:
             peers = {name: peers[name] for name in islice(sorted(peers), MAX_PEERS)}
-        known = {name: addresses for name, addresses in peers.items() if name != self._me}
+        known = {name: addresses for name, addresses in peers.items() if name != self._local_peer}
         if known == self._known:
             return False
         if known.keys() != self._known.keys():
@@ -90,7 +90,7 @@ class Discovery:
     def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
         """Add the stored neighbours of the previous router process as lost neighbours."""
         for name, addresses in islice(peers.items(), MAX_LOST):
-            if name == self._me or not addresses:
+            if name == self._local_peer or not addresses:
                 continue
             self._addresses[name] = addresses[:MAX_ADDRESSES]
             self.lost[name] = Candidate(
@@ -185,30 +185,36 @@ class Discovery:
 
         The list omits the peers that are dialled only to replace unreachable neighbours.
         """
-        bound = self._bound * REJOIN_SHARE if self._is_sparse else self._bound
+        bound = self._full_mesh_limit * REJOIN_SHARE if self._is_sparse else self._full_mesh_limit
         self._is_sparse = len(self._known) + 1 > bound
         if not self._is_sparse:
-            return clockwise(self._me, self._known)
+            return clockwise(self._local_peer, self._known)
         if self._sides is None:
-            self._sides = ring_sides(self._me, self._known)
+            self._sides = ring_sides(self._local_peer, self._known)
         return desired_links(self._sides)
 
     def _replacements(self, now: float, up: Collection[PeerName]) -> list[PeerName]:
         """Return the replacements for neighbours that cannot be reached."""
         if not self._is_sparse or self._sides is None:
             return []
-        unreachable = {name for name, each in self.candidates.items() if name not in up and each.needs_replacement(now)}
+        unreachable = {
+            name for name, candidate in self.candidates.items() if name not in up and candidate.needs_replacement(now)
+        }
         return replacements(self._sides, unreachable) if unreachable else []
 
     def dial_delay(self, name: PeerName) -> float:
         """Return how long to wait before dialling a peer, so that the peer with the lower name dials first."""
-        return 0.0 if self._me < name else self._rng.uniform(DIAL_DELAY_LOW_S, DIAL_DELAY_HIGH_S)
+        return 0.0 if self._local_peer < name else self._rng.uniform(DIAL_DELAY_LOW_S, DIAL_DELAY_HIGH_S)
 
     def is_missing_neighbours(self, now: float, up: Collection[PeerName]) -> bool:
         """Return whether any neighbour is disconnected but not yet considered unreachable."""
-        return any(name not in up and not each.needs_replacement(now) for name, each in self.candidates.items())
+        return any(
+            name not in up and not candidate.needs_replacement(now) for name, candidate in self.candidates.items()
+        )
 
     def replacement_times(self, now: float) -> list[float]:
         """Return the times at which neighbours without a usable address time out, so that replacements are dialled."""
-        ends = (each.since + NO_ADDRESS_TIMEOUT_S for each in self.candidates.values() if not each.usable())
+        ends = (
+            candidate.since + NO_ADDRESS_TIMEOUT_S for candidate in self.candidates.values() if not candidate.usable()
+        )
         return [end for end in ends if end > now]

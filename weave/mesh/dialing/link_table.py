@@ -26,7 +26,7 @@ class LiveConnection(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Reached:
+class ConnectedPeers:
     """The connected peers and their addresses at one moment."""
 
     peers: frozenset[PeerName]
@@ -44,17 +44,17 @@ class LinkTable:
     def __len__(self) -> int:
         return len(self._links)
 
-    def add(self, conn: int, link: LiveConnection) -> None:
+    def add(self, connection_id: int, link: LiveConnection) -> None:
         """Add a connection."""
-        self._links[conn] = link
+        self._links[connection_id] = link
 
-    def remove(self, conn: int) -> LiveConnection | None:
+    def remove(self, connection_id: int) -> LiveConnection | None:
         """Remove and return a connection; return None if it is unknown."""
-        return self._links.pop(conn, None)
+        return self._links.pop(connection_id, None)
 
     def outbound(self) -> list[tuple[int, LiveConnection]]:
         """Return the outbound connections, the oldest first."""
-        return [(conn, link) for conn, link in self._links.items() if link.is_outbound]
+        return [(connection_id, link) for connection_id, link in self._links.items() if link.is_outbound]
 
     def peers(self) -> frozenset[PeerName]:
         """Return the connected peers."""
@@ -64,9 +64,11 @@ class LinkTable:
         """Return the remote IP of each connected peer."""
         return {link.peer: key_host(link.address) for link in self._links.values() if link.address is not None}
 
-    def reached(self) -> Reached:
+    def connected(self) -> ConnectedPeers:
         """Return the connected peers and the addresses at which they are reachable."""
-        return Reached(self.peers(), frozenset(key for link in self._links.values() for key in self.keys_of(link)))
+        return ConnectedPeers(
+            self.peers(), frozenset(key for link in self._links.values() for key in self.keys_of(link))
+        )
 
     def keys_of(self, link: LiveConnection) -> set[str]:
         """Return the addresses that a connection proves to belong to its peer.

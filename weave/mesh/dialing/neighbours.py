@@ -42,25 +42,26 @@ Side = tuple[PeerName, ...]
 
 
 @lru_cache(maxsize=1 << 16)
-def place(name: PeerName) -> tuple[int, int]:
+def skip_graph_position(name: PeerName) -> tuple[int, int]:
     """Derive a peer's skip graph key and membership vector from a hash of the peer name."""
     digest = blake2s(peer_name_to_bytes(name), digest_size=16).digest()
     return int.from_bytes(digest[:8], "big"), int.from_bytes(digest[8:], "big")
 
 
-def full_mesh_bound(conn_limit: int, most: int = FULL_MESH_PEERS) -> int:
+def full_mesh_bound(conn_limit: int, max_peers: int = FULL_MESH_PEERS) -> int:
     """Return the maximum size of a full mesh, including this peer, for a given connection limit."""
-    return min(most, conn_limit + 1)
+    return min(max_peers, conn_limit + 1)
 
 
-def ring_sides(me: PeerName, names: Collection[PeerName]) -> list[Side]:
-    """Return the nearest peers on both sides of `me` in each skip graph ring, in priority order.
+def ring_sides(local_peer: PeerName, names: Collection[PeerName]) -> list[Side]:
+    """Return the nearest peers on both sides of `local_peer` in each skip graph ring, in priority order.
 
     The level 0 ring comes first, because it keeps the mesh connected. The other rings follow, highest level first: a
-    higher ring has fewer peers, so its links skip more peers and shorten paths the most. `names` may contain `me`.
+    higher ring has fewer peers, so its links skip more peers and shorten paths the most. `names` may contain
+    `local_peer`.
     """
-    position, bits = place(me)
-    placed = ((name, *place(name)) for name in names if name != me)
+    position, bits = skip_graph_position(local_peer)
+    placed = ((name, *skip_graph_position(name)) for name in names if name != local_peer)
     ring = sorted(((other - position) % (1 << BITS), name, others) for name, other, others in placed)
     levels: list[list[Side]] = []
     for level in range(BITS):
@@ -79,14 +80,15 @@ def _side(ring: Sequence[tuple[int, PeerName, int]]) -> Side:
     return tuple(name for _, name, _ in ring[: REACH + SPARES])
 
 
-def clockwise(me: PeerName, names: Collection[PeerName]) -> list[PeerName]:
+def clockwise(local_peer: PeerName, names: Collection[PeerName]) -> list[PeerName]:
     """Return all other peers in hash ring order, starting after this peer.
 
     The order differs on each peer, which spreads the connection attempts across the mesh.
     """
-    position, _ = place(me)
+    position, _ = skip_graph_position(local_peer)
     return sorted(
-        (name for name in names if name != me), key=lambda name: ((place(name)[0] - position) % (1 << BITS), name)
+        (name for name in names if name != local_peer),
+        key=lambda name: ((skip_graph_position(name)[0] - position) % (1 << BITS), name),
     )
 
 

@@ -28,7 +28,7 @@ from weave.errors import LocalError
 from weave.mesh.dialing.attempts import UNREACHABLE_AFTER, Candidate, DialAttempt, TargetView, UserTarget
 from weave.mesh.dialing.dial_address import dial_key, gossiped_key, key_host
 from weave.mesh.dialing.discovery import Discovery
-from weave.mesh.dialing.link_table import LinkTable, LiveConnection, Reached
+from weave.mesh.dialing.link_table import ConnectedPeers, LinkTable, LiveConnection
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, full_mesh_bound
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ SURPLUS_INTERVAL_S = 5.0
 """The mean time between two closures. A mesh that grew at once closes its surplus connections within minutes."""
 
 
-class Surplus:
+class SurplusConnections:
     """The connections that are no longer needed, each with the time at which it became surplus.
 
     Neighbours change whenever a peer joins or leaves, and often change back. So connections are closed one at a time,
@@ -61,7 +61,7 @@ class Surplus:
 
     def review(self, unneeded: Iterable[int], now: float) -> None:
         """Set the connections that are no longer needed. Connections that were already listed keep their timestamps."""
-        self._since = {conn: self._since.get(conn, now) for conn in sorted(unneeded)}
+        self._since = {connection_id: self._since.get(connection_id, now) for connection_id in sorted(unneeded)}
 
     def next_close_at(self) -> float:
         """Return the time to close the next connection; infinity if there is none."""
@@ -73,10 +73,10 @@ class Surplus:
         """Return the connection that has been unneeded the longest, if it is due to be closed."""
         if now < self.next_close_at():
             return ()
-        conn = min(self._since, key=lambda conn: (self._since[conn], conn))
-        del self._since[conn]
+        connection_id = min(self._since, key=lambda connection_id: (self._since[connection_id], connection_id))
+        del self._since[connection_id]
         self._not_before = now + SURPLUS_INTERVAL_S * self._rng.uniform(JITTER_LOW, JITTER_HIGH)
-        return (conn,)
+        return (connection_id,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,14 +106,14 @@ class PlanStep:
 class Planner:
     """Decides which addresses this peer dials and which connections it closes."""
 
-    def __init__(self, *, me: PeerName, rng: Random, config: PlannerConfig) -> None:
+    def __init__(self, *, local_peer: PeerName, rng: Random, config: PlannerConfig) -> None:
         self._rng = rng
         self._config = config
         self._targets: dict[str, UserTarget] = {}
-        self._discovery = Discovery(me, rng, full_mesh_bound(config.conn_limit, config.full_mesh_peers))
+        self._discovery = Discovery(local_peer, rng, full_mesh_bound(config.conn_limit, config.full_mesh_peers))
         self._links = LinkTable(self._discovery.addresses_of)
         self._dialling: dict[str, UserTarget | Candidate] = {}
-        self._surplus = Surplus(rng)
+        self._surplus = SurplusConnections(rng)
         self._wake = inf
 
     # --- targets of the user -----------------------------------------------------------------------------------
@@ -190,11 +190,11 @@ class Planner:
                 candidate.yield_to_inbound(now)
 
     def connected(
-        self, conn: int, peer: PeerName, address: str, outbound: bool, target: str | None, now: float
+        self, connection_id: int, peer: PeerName, address: str, outbound: bool, target: str | None, now: float
     ) -> None:
         """Record a new connection; `target` is the address from `plan`, or None for an inbound connection."""
         key = self._key(target)
-        self._links.add(conn, LiveConnection(peer, gossiped_key(address), outbound, key, now))
+        self._links.add(connection_id, LiveConnection(peer, gossiped_key(address), outbound, key, now))
         attempt = self._answered(key)
         if isinstance(attempt, Candidate) and attempt.name != peer and key is not None:
             attempt.dial_failed(key, f"another peer ({peer}) has this address", False, now, self._rng)
@@ -203,15 +203,16 @@ class Planner:
                 known.connected(peer)
         self._replan(now)
 
-    def disconnected(self, conn: int, reason: str, now: float) -> None:
+    def disconnected(self, connection_id: int, reason: str, now: float) -> None:
         """Record that a connection ended, and schedule new dials to its peer."""
-        link = self._links.remove(conn)
+        link = self._links.remove(connection_id)
         if link is None:
             return
         self._replan(now)
         if link.peer in self._links.peers():
             return
-        uptime, keys = now - link.since, self._links.keys_of(link)
+        uptime = now - link.since
+        keys = self._links.keys_of(link)
         for target in self._targets.values():
             if target.key in keys:
                 target.connected(link.peer)  # if the peer dialled first, no dial has identified the target yet
@@ -249,7 +250,7 @@ class Planner:
             self._dial_failed(key, "no answer to the dial", True, now)
         if self._config.discovery:
             self._discovery.choose(now, self._links.peers(), self._targets)
-        reached = self._links.reached()
+        reached = self._links.connected()
         dial = self._dial(reached, now)
         close = self._close(now)
         self._wake = self._next_event(reached, now)
@@ -261,7 +262,7 @@ class Planner:
 
     def targets(self) -> list[TargetView]:
         """Return the state of all configured targets, then of all discovered peers that are not connected."""
-        reached = self._links.reached()
+        reached = self._links.connected()
         views: list[TargetView] = []
         for target in self._targets.values():
             is_up = target.key in reached.keys or target.peer in reached.peers
@@ -281,10 +282,10 @@ class Planner:
 
     # --- dialling ----------------------------------------------------------------------------------------------
 
-    def _dial(self, reached: Reached, now: float) -> tuple[str, ...]:
+    def _dial(self, connected: ConnectedPeers, now: float) -> tuple[str, ...]:
         """Start the dials that are due, up to the limit; the longest-waiting dials start first."""
         chosen: list[str] = []
-        ready = [attempt for attempt in self._dialable(reached) if attempt.due <= now]
+        ready = [attempt for attempt in self._dialable(connected) if attempt.due <= now]
         for attempt in sorted(ready, key=_priority):
             if len(self._dialling) >= self._config.parallel_dials:
                 break
@@ -296,22 +297,22 @@ class Planner:
             chosen.append(key)
         return tuple(chosen)
 
-    def _dialable(self, reached: Reached) -> Iterator[UserTarget | Candidate]:
+    def _dialable(self, connected: ConnectedPeers) -> Iterator[UserTarget | Candidate]:
         """Yield the configured and discovered peers that may be dialled, now or later."""
         for target in self._targets.values():
-            is_up = target.key in reached.keys or target.peer in reached.peers
+            is_up = target.key in connected.keys or target.peer in connected.peers
             if not is_up and target.next_key(self._dialling):
                 yield target
         if self._is_at_limit():
             return
         # Do not dial a discovered peer that is also a configured target, unless that target has failed repeatedly.
         named = {
-            each.peer
-            for each in self._targets.values()
-            if (each.failures < UNREACHABLE_AFTER or each.is_restarting) and not each.is_abandoned
+            target.peer
+            for target in self._targets.values()
+            if (target.failures < UNREACHABLE_AFTER or target.is_restarting) and not target.is_abandoned
         }
         for name, candidate in chain(self._discovery.candidates.items(), self._discovery.lost.items()):
-            if name not in reached.peers and name not in named and candidate.next_key(self._dialling):
+            if name not in connected.peers and name not in named and candidate.next_key(self._dialling):
                 yield candidate
 
     def _is_at_limit(self) -> bool:
@@ -336,8 +337,8 @@ class Planner:
         named = {target.peer for target in self._targets.values()}
         desired = self._discovery.candidates
         return [
-            conn
-            for conn, link in self._links.outbound()
+            connection_id
+            for connection_id, link in self._links.outbound()
             if link.key not in self._targets and link.peer not in named
             if link.peer not in desired and self._discovery.is_known(link.peer)
         ]
@@ -355,11 +356,11 @@ class Planner:
         """Schedule a recomputation of the addresses to dial and the connections to close."""
         self._wake = min(self._wake, now)
 
-    def _next_event(self, reached: Reached, now: float) -> float:
+    def _next_event(self, connected: ConnectedPeers, now: float) -> float:
         """Return the time of the next scheduled dial, dial timeout, connection close or neighbour replacement."""
         times = [_expiry(attempt) for attempt in self._dialling.values()]
         if len(self._dialling) < self._config.parallel_dials:
-            times += [attempt.due for attempt in self._dialable(reached) if attempt.due > now]
+            times += [attempt.due for attempt in self._dialable(connected) if attempt.due > now]
         if not self._must_keep(now):
             times.append(self._surplus.next_close_at())
         times += self._discovery.replacement_times(now)

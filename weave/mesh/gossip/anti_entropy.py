@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from math import inf
 
 from weave.mesh import limits
-from weave.mesh.connections import Connection
+from weave.mesh.connections import MeshConnection
 from weave.mesh.gossip.channel import Channel, Summary, bucket_of
-from weave.mesh.messages import Digest, Message, SummaryList, Want
+from weave.mesh.messages import Digest, EntryRequest, Message, SummaryList
 from weave.names import PeerName
 
 ALL_BUCKETS = (1 << limits.DIGEST_BUCKETS) - 1
@@ -66,22 +66,22 @@ class AntiEntropy:
         self._initiated: dict[int, Exchange] = {}
         self._answering: dict[int, float] = {}
         self._backoffs: dict[int, ExchangeBackoff] = {}
-        self._waiting: dict[int, Connection] = {}
+        self._waiting: dict[int, MeshConnection] = {}
         """New connections whose first exchange has not started yet."""
         self._deferred_at = inf
         """The time since which exchanges have been deferred because the channel keeps changing."""
 
-    def compare(self, connection: Connection, now: float, *, quiet: bool) -> list[Message]:
+    def compare(self, connection: MeshConnection, now: float, *, is_quiet: bool) -> list[Message]:
         """Compare the remote root hash with the local one; return the messages that start an exchange.
 
-        `quiet` means that no peer joined or left recently. The exchange is deferred while the mesh or the channel is
+        `is_quiet` means that no peer joined or left recently. The exchange is deferred while the mesh or the channel is
         changing, because the root hashes are then expected to differ.
         """
         if connection.roots.get(self._channel.name, 0) == self._channel.root:
-            self._backoffs.pop(connection.conn, None)
+            self._backoffs.pop(connection.connection_id, None)
             self._deferred_at = inf
             return []
-        if not quiet or now - self._replica.merged_at < limits.QUIET_BEFORE_EXCHANGE_S:
+        if not is_quiet or now - self._replica.merged_at < limits.QUIET_BEFORE_EXCHANGE_S:
             self._deferred_at = min(self._deferred_at, now)
             if now - self._deferred_at < limits.EXCHANGE_DEFERRED_S:
                 return []
@@ -90,7 +90,7 @@ class AntiEntropy:
             self._deferred_at = inf
         return started
 
-    def start_first(self, connection: Connection, now: float) -> list[Message]:
+    def start_first(self, connection: MeshConnection, now: float) -> list[Message]:
         """Start a new connection's first anti-entropy exchange if the root hashes differ.
 
         At the limit of concurrent exchanges, queue the exchange instead.
@@ -99,7 +99,7 @@ class AntiEntropy:
             return []
         started = self._start(connection, now)
         if not started:
-            self._waiting[connection.conn] = connection
+            self._waiting[connection.connection_id] = connection
         return started
 
     @property
@@ -107,92 +107,100 @@ class AntiEntropy:
         """Return whether an exchange that this peer needs is running or queued."""
         return bool(self._initiated or self._waiting)
 
-    def drop(self, conn: int) -> None:
+    def drop(self, connection_id: int) -> None:
         """Discard the anti-entropy state of a closed connection."""
         for memory in (self._initiated, self._answering, self._backoffs, self._waiting):
-            memory.pop(conn, None)
+            memory.pop(connection_id, None)
 
-    def on_message(self, connection: Connection, message: Digest | SummaryList | Want, now: float) -> list[Message]:
+    def on_message(
+        self, connection: MeshConnection, message: Digest | SummaryList | EntryRequest, now: float
+    ) -> list[Message]:
         """Process a message of an anti-entropy exchange and return the replies."""
         match message:
             case Digest():
                 return self._on_digest(connection, message, now)
             case SummaryList():
                 return self._on_summaries(connection, message, now)
-            case Want():
+            case EntryRequest():
                 self._on_want(connection, message)
                 return []
 
-    def _on_digest(self, connection: Connection, message: Digest, now: float) -> list[Message]:
+    def _on_digest(self, connection: MeshConnection, message: Digest, now: float) -> list[Message]:
         """Answer a digest with a summary of each peer's entries in the hash buckets that differ."""
-        if not self._admit(connection.conn, now):
+        if not self._admit(connection.connection_id, now):
             return []
         differing = 0
         for number, (local, remote) in enumerate(zip(self._channel.buckets, message.buckets, strict=True)):
             differing |= (local != remote) << number
         return [self._summarise(differing)]
 
-    def _on_summaries(self, connection: Connection, message: SummaryList, now: float) -> list[Message]:
+    def _on_summaries(self, connection: MeshConnection, message: SummaryList, now: float) -> list[Message]:
         """Queue the entries that the other peer lacks, and request those that this peer lacks."""
-        exchange = self._initiated.get(connection.conn)
-        if exchange is None and not self._admit(connection.conn, now):
+        exchange = self._initiated.get(connection.connection_id)
+        if exchange is None and not self._admit(connection.connection_id, now):
             return []
         wants, has_sent = self._compare_summaries(connection, message)
         connection.outbox.finish_answer(self._channel.name)
         if exchange is not None:
             exchange.deadline = now + limits.EXCHANGE_TIMEOUT_S
             exchange.has_sent = exchange.has_sent or has_sent
-        return [Want(self._channel.name, tuple(wants))]
+        return [EntryRequest(self._channel.name, tuple(wants))]
 
-    def _on_want(self, connection: Connection, message: Want) -> None:
+    def _on_want(self, connection: MeshConnection, message: EntryRequest) -> None:
         """Queue the entries that the other peer requests."""
         for owner, above in message.rows:
             if self._channel.serves(owner):
                 connection.outbox.add(self._channel.name, self._channel.after(owner, above))
         connection.outbox.finish_answer(self._channel.name)
-        exchange = self._initiated.get(connection.conn)
+        exchange = self._initiated.get(connection.connection_id)
         if exchange is not None and message.rows:
             exchange.has_sent = True
 
-    def on_answer(self, connection: Connection, root: int | None, now: float) -> list[tuple[Connection, Message]]:
+    def on_answer(
+        self, connection: MeshConnection, root: int | None, now: float
+    ) -> list[tuple[MeshConnection, Message]]:
         """Advance an anti-entropy exchange after a batch of entries was merged; return the next messages to send.
 
         `root` is the remote root hash, which only the last batch of a reply carries. If the local and remote root
         hashes still differ, the exchange is repeated or postponed.
         """
-        exchange = self._initiated.get(connection.conn)
+        exchange = self._initiated.get(connection.connection_id)
         if exchange is not None:
             exchange.deadline = now + limits.EXCHANGE_TIMEOUT_S
         if root is None:
             return []
-        self._answering.pop(connection.conn, None)
+        self._answering.pop(connection.connection_id, None)
         if exchange is None:
             return self._next_waiting(now)
-        del self._initiated[connection.conn]
+        del self._initiated[connection.connection_id]
         has_received = self._replica.merges > exchange.merges_before
         if root == self._channel.root:
-            self._backoffs.pop(connection.conn, None)
+            self._backoffs.pop(connection.connection_id, None)
         elif not exchange.has_sent and has_received and exchange.rounds < limits.MAX_EXCHANGE_ROUNDS:
-            return [(connection, item) for item in self._start(connection, now, rounds=exchange.rounds + 1)]
+            return [(connection, reply) for reply in self._start(connection, now, rounds=exchange.rounds + 1)]
         elif not has_received:
-            self._back_off(connection.conn, now)
+            self._back_off(connection.connection_id, now)
         return self._next_waiting(now)
 
-    def _start(self, connection: Connection, now: float, rounds: int = 1) -> list[Message]:
+    def _start(self, connection: MeshConnection, now: float, rounds: int = 1) -> list[Message]:
         self._expire(now)
-        conn = connection.conn
-        if conn in self._initiated or conn in self._answering or len(self._initiated) >= limits.MAX_EXCHANGES:
+        connection_id = connection.connection_id
+        if (
+            connection_id in self._initiated
+            or connection_id in self._answering
+            or len(self._initiated) >= limits.MAX_EXCHANGES
+        ):
             return []
-        backoff = self._backoffs.get(conn)
+        backoff = self._backoffs.get(connection_id)
         if backoff is not None and now < backoff.next_at:
             return []
-        self._waiting.pop(conn, None)
-        self._initiated[conn] = Exchange(now + limits.EXCHANGE_TIMEOUT_S, self._replica.merges, rounds)
+        self._waiting.pop(connection_id, None)
+        self._initiated[connection_id] = Exchange(now + limits.EXCHANGE_TIMEOUT_S, self._replica.merges, rounds)
         if len(self._channel.owners) <= limits.PLAIN_SUMMARY_OWNERS:
             return [self._summarise(ALL_BUCKETS)]
         return [Digest(self._channel.name, tuple(self._channel.buckets))]
 
-    def _compare_summaries(self, connection: Connection, message: SummaryList) -> tuple[Wants, bool]:
+    def _compare_summaries(self, connection: MeshConnection, message: SummaryList) -> tuple[Wants, bool]:
         """Compare the local and remote summaries of each peer's gossip entries; queue what the remote peer lacks.
 
         Return the entries to request, and whether the remote peer lacks any entries.
@@ -213,14 +221,14 @@ class AntiEntropy:
 
     def _compare_owner(self, row: Summary) -> tuple[int | None, int | None]:
         """Compare the local and remote summary of one peer's entries; return what to request and what to send."""
-        held = self._channel.held(row.owner)
+        held = self._channel.entries_of(row.owner)
         if held is None or not held.entries:
             return 0, None
         if held.hash == row.hash:
             return None, None
-        if held.top == row.top:
+        if held.max_version == row.max_version:
             return 0, 0
-        return (held.top, None) if held.top < row.top else (None, row.top)
+        return (held.max_version, None) if held.max_version < row.max_version else (None, row.max_version)
 
     def _unlisted(self, buckets: int, listed: set[PeerName]) -> Iterable[PeerName]:
         if not buckets:
@@ -231,30 +239,32 @@ class AntiEntropy:
     def _summarise(self, buckets: int) -> SummaryList:
         return SummaryList(self._channel.name, buckets, tuple(self._channel.summaries(buckets)))
 
-    def _admit(self, conn: int, now: float) -> bool:
+    def _admit(self, connection_id: int, now: float) -> bool:
         """Return whether to answer a peer's anti-entropy request; False at the limit of concurrent exchanges."""
         self._expire(now)
-        if conn not in self._answering and len(self._answering) >= limits.MAX_EXCHANGES_ANSWERED:
+        if connection_id not in self._answering and len(self._answering) >= limits.MAX_EXCHANGES_ANSWERED:
             return False
-        self._answering[conn] = now + limits.EXCHANGE_TIMEOUT_S
+        self._answering[connection_id] = now + limits.EXCHANGE_TIMEOUT_S
         return True
 
     def _expire(self, now: float) -> None:
-        for conn in [conn for conn, exchange in self._initiated.items() if exchange.deadline <= now]:
-            del self._initiated[conn]
-        for conn in [conn for conn, deadline in self._answering.items() if deadline <= now]:
-            del self._answering[conn]
+        for connection_id in [
+            connection_id for connection_id, exchange in self._initiated.items() if exchange.deadline <= now
+        ]:
+            del self._initiated[connection_id]
+        for connection_id in [connection_id for connection_id, deadline in self._answering.items() if deadline <= now]:
+            del self._answering[connection_id]
 
-    def _back_off(self, conn: int, now: float) -> None:
-        before = self._backoffs.get(conn)
+    def _back_off(self, connection_id: int, now: float) -> None:
+        before = self._backoffs.get(connection_id)
         delay = limits.EXCHANGE_BACKOFF_S if before is None else min(2 * before.delay, limits.EXCHANGE_BACKOFF_MAX_S)
-        self._backoffs[conn] = ExchangeBackoff(now + delay, delay)
+        self._backoffs[connection_id] = ExchangeBackoff(now + delay, delay)
 
-    def _next_waiting(self, now: float) -> list[tuple[Connection, Message]]:
+    def _next_waiting(self, now: float) -> list[tuple[MeshConnection, Message]]:
         """Start the next queued anti-entropy exchange. Skip connections that are already in sync."""
         while self._waiting:
             connection = next(iter(self._waiting.values()))
             if connection.roots.get(self._channel.name, 0) != self._channel.root:
-                return [(connection, item) for item in self._start(connection, now)]
-            del self._waiting[connection.conn]
+                return [(connection, reply) for reply in self._start(connection, now)]
+            del self._waiting[connection.connection_id]
         return []

@@ -14,15 +14,23 @@ from dataclasses import dataclass
 from weave.errors import LocalError
 from weave.mesh import limits
 from weave.mesh.gossip.channel import Channel, live_keys
-from weave.mesh.gossip.entries import FLOOR_KEY, INCARNATION_SHIFT, SIGNATURE_BYTES, Entry, Signer, size_of, write_entry
+from weave.mesh.gossip.entries import (
+    INCARNATION_SHIFT,
+    MIN_VERSION_KEY,
+    SIGNATURE_BYTES,
+    GossipEntry,
+    Signer,
+    size_of,
+    write_entry,
+)
 from weave.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class WriteResult:
     """The result of writing one of this peer's gossip entries: the entries to send, and the keys that were removed."""
 
-    entries: Sequence[Entry] = ()
+    entries: Sequence[GossipEntry] = ()
     """The entries to send to other peers; a floor comes last."""
     dropped: tuple[bytes, ...] = ()
     """The keys that a raised floor removed."""
@@ -31,38 +39,38 @@ class Written:
 class Author:
     """Write the entries of this peer in one channel."""
 
-    def __init__(self, me: PeerName, channel: Channel, signer: Signer, incarnation: int) -> None:
-        self._me = me
+    def __init__(self, local_peer: PeerName, channel: Channel, signer: Signer, incarnation: int) -> None:
+        self._local_peer = local_peer
         self._channel = channel
         self._signer = signer
         self._first_version = incarnation << INCARNATION_SHIFT
-        held = channel.held(me)
-        self._counter = max(self._first_version, held.top if held else 0)
+        held = channel.entries_of(local_peer)
+        self._counter = max(self._first_version, held.max_version if held else 0)
 
-    def write(self, key: bytes, value: bytes | None) -> Written:
+    def write(self, key: bytes, value: bytes | None) -> WriteResult:
         """Set a key, or delete the key if the value is None. An unchanged value is not written.
 
         Raise `LocalError` if other peers would refuse the entry.
         """
         self.check(key, value)
-        held = self._channel.held(self._me)
+        held = self._channel.entries_of(self._local_peer)
         old = held.entries.get(key) if held else None
         if (old.value if old else None) == value:
-            return Written()
+            return WriteResult()
         self._counter += 1
         written = self._put(key, self._counter, value)
-        held = self._channel.held(self._me)
+        held = self._channel.entries_of(self._local_peer)
         assert held is not None
         is_crowded = len(held.entries) > limits.MAX_ENTRIES_PER_OWNER - limits.MIN_TOMBSTONES
         if held.tombstones > limits.MIN_TOMBSTONES and (held.tombstones > held.live or is_crowded):
-            return self.raise_floor()
-        return Written([written])
+            return self.raise_min_version()
+        return WriteResult([written])
 
-    def draft(self, key: bytes, value: bytes | None) -> Entry:
+    def draft(self, key: bytes, value: bytes | None) -> GossipEntry:
         """Return a signed entry with a unique version, without publishing the entry."""
         self.check(key, value)
         self._counter += 1
-        return write_entry(self._channel.name, self._me, key, self._counter, value, self._signer)
+        return write_entry(self._channel.name, self._local_peer, key, self._counter, value, self._signer)
 
     def check(self, key: bytes, value: bytes | None) -> None:
         """Raise `LocalError` if other peers would refuse the entry."""
@@ -72,32 +80,32 @@ class Author:
             return
         if len(value) > limits.MAX_VALUE_BYTES:
             raise LocalError(f"a gossip value is limited to {limits.MAX_VALUE_BYTES} bytes, but has {len(value)}")
-        held = self._channel.held(self._me)
-        if held and not held.has_room_for(key, size_of(key, value, SIGNATURE_BYTES)):
+        held = self._channel.entries_of(self._local_peer)
+        if held and not held.has_capacity_for(key, size_of(key, value, SIGNATURE_BYTES)):
             raise LocalError(
                 f"this host has reached its limit in the gossip channel {self._channel.name} "
                 f"({held.live} entries); remove some entries first"
             )
 
-    def sweep(self) -> Written:
+    def sweep(self) -> WriteResult:
         """Delete the gossip entries of previous router processes by raising the minimum valid version."""
-        held = self._channel.held(self._me)
-        if held is not None and held.floor >= self._first_version:
-            return Written()
-        return self._put_floor([], self._first_version)
+        held = self._channel.entries_of(self._local_peer)
+        if held is not None and held.min_version >= self._first_version:
+            return WriteResult()
+        return self._put_min_version([], self._first_version)
 
-    def raise_floor(self) -> Written:
+    def raise_min_version(self) -> WriteResult:
         """Garbage-collect this peer's tombstones in the channel.
 
         Republish this peer's live entries with new versions. Then publish a floor entry, which deletes all of this
         peer's older entries.
         """
-        held = self._channel.held(self._me)
+        held = self._channel.entries_of(self._local_peer)
         values = [(key, held.entries[key].value) for key in sorted(live_keys(held))] if held else []
-        floor_version = self._counter + 1
+        min_version_version = self._counter + 1
         self._counter += 1 + len(values)
-        fresh = [self._put(key, floor_version + n, value) for n, (key, value) in enumerate(values, start=1)]
-        return self._put_floor(fresh, floor_version)
+        fresh = [self._put(key, min_version_version + n, value) for n, (key, value) in enumerate(values, start=1)]
+        return self._put_min_version(fresh, min_version_version)
 
     def continue_above(self, version: int) -> None:
         """Make this peer's next gossip entry get a version higher than `version`."""
@@ -108,13 +116,13 @@ class Author:
         self._first_version = first_version
         self.continue_above(first_version)
 
-    def _put(self, key: bytes, version: int, value: bytes | None) -> Entry:
-        entry = write_entry(self._channel.name, self._me, key, version, value, self._signer)
+    def _put(self, key: bytes, version: int, value: bytes | None) -> GossipEntry:
+        entry = write_entry(self._channel.name, self._local_peer, key, version, value, self._signer)
         merged = self._channel.put(entry)
         assert merged.is_new, "local versions only grow"
         return entry
 
-    def _put_floor(self, fresh: Sequence[Entry], version: int) -> Written:
+    def _put_min_version(self, fresh: Sequence[GossipEntry], version: int) -> WriteResult:
         """Publish a new minimum valid version, which deletes this peer's older gossip entries."""
-        floor = write_entry(self._channel.name, self._me, FLOOR_KEY, version, b"", self._signer)
-        return Written([*fresh, floor], self._channel.put(floor).dropped)
+        min_version = write_entry(self._channel.name, self._local_peer, MIN_VERSION_KEY, version, b"", self._signer)
+        return WriteResult([*fresh, min_version], self._channel.put(min_version).dropped)

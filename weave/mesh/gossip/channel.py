@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from weave.mesh import limits
-from weave.mesh.gossip.entries import FLOOR_KEY, ChannelChange, Entry, supersedes
+from weave.mesh.gossip.entries import MIN_VERSION_KEY, ChannelChange, GossipEntry, supersedes
 from weave.names import PeerName
 
 EMPTY_ROOT = 0
@@ -18,11 +18,11 @@ EMPTY_ROOT = 0
 
 @dataclass(slots=True)
 class OwnerEntries:
-    """The gossip entries of one peer in one channel. Versions up to and including `floor` count as deleted."""
+    """The gossip entries of one peer in one channel. Versions up to and including `min_version` count as deleted."""
 
-    entries: dict[bytes, Entry] = field(default_factory=dict)
-    floor: int = 0
-    top: int = 0
+    entries: dict[bytes, GossipEntry] = field(default_factory=dict)
+    min_version: int = 0
+    max_version: int = 0
     """The highest entry version ever merged from this owner."""
     hash: int = 0
     tombstones: int = 0
@@ -34,7 +34,7 @@ class OwnerEntries:
         """Return the number of entries that are not tombstones."""
         return len(self.entries) - self.tombstones
 
-    def has_room_for(self, key: bytes, size: int) -> bool:
+    def has_capacity_for(self, key: bytes, size: int) -> bool:
         """Return whether storing an entry of this size under this key stays within the per-peer limits."""
         old = self.entries.get(key)
         if old is None and len(self.entries) >= limits.MAX_ENTRIES_PER_OWNER:
@@ -48,12 +48,12 @@ class Summary:
     """A 22-byte summary of one peer's gossip entries, for anti-entropy."""
 
     owner: PeerName
-    top: int
+    max_version: int
     hash: int
 
 
 @dataclass(frozen=True, slots=True)
-class Merged:
+class MergeResult:
     """The result of merging one entry into a channel."""
 
     is_new: bool
@@ -64,9 +64,9 @@ class Merged:
     """The reason for rejecting the entry, or a note of a version conflict that the entry won."""
 
 
-STALE = Merged(False)
-_FULL = Merged(False, refused="too many entries")
-_BAD_FLOOR = Merged(False, refused="malformed floor")
+STALE = MergeResult(False)
+_FULL = MergeResult(False, refused="too many entries")
+_BAD_MIN_VERSION = MergeResult(False, refused="malformed floor")
 _CONFLICT = "two contents of one version"
 
 
@@ -110,39 +110,39 @@ class Channel:
         """Return whether a neighbour that names this peer gets its entries. A departed peer's tombstones are served."""
         return self.durable or owner in self._reachable
 
-    def held(self, owner: PeerName) -> OwnerEntries | None:
+    def entries_of(self, owner: PeerName) -> OwnerEntries | None:
         """Return the gossip entries that a peer published, or None."""
         return self.owners.get(owner)
 
-    def is_new(self, entry: Entry) -> bool:
+    def is_new(self, entry: GossipEntry) -> bool:
         """Return whether an entry is newer than the replica's copy. Only new entries need a signature check."""
         held = self.owners.get(entry.owner)
         if held is None:
             return True
-        if entry.version <= held.floor:
+        if entry.version <= held.min_version:
             return False
         old = held.entries.get(entry.key)
         return old is None or supersedes(entry, old)
 
-    def put(self, entry: Entry) -> Merged:
+    def put(self, entry: GossipEntry) -> MergeResult:
         """Merge one verified entry."""
         held = self.owners.get(entry.owner)
         if held is None:
             held = self.owners[entry.owner] = OwnerEntries()
-        if entry.version <= held.floor:
+        if entry.version <= held.min_version:
             return STALE
-        if entry.key == FLOOR_KEY:
-            return self._raise_floor(held, entry)
+        if entry.key == MIN_VERSION_KEY:
+            return self._raise_min_version(held, entry)
         old = held.entries.get(entry.key)
         if old is not None and not supersedes(entry, old):
             return STALE
-        if not held.has_room_for(entry.key, entry.size):
+        if not held.has_capacity_for(entry.key, entry.size):
             return _FULL
         self._replace(held, old, entry)
         refused = _CONFLICT if old is not None and old.version == entry.version else ""
         if (old.value if old is not None else None) == entry.value:
-            return Merged(True, refused=refused)
-        return Merged(True, (ChannelChange(entry.owner, entry.key, entry.value),), refused=refused)
+            return MergeResult(True, refused=refused)
+        return MergeResult(True, (ChannelChange(entry.owner, entry.key, entry.value),), refused=refused)
 
     def forget(self, owner: PeerName) -> tuple[ChannelChange, ...]:
         """Remove all entries of a peer; return the deletions, so that listeners can be notified."""
@@ -164,11 +164,11 @@ class Channel:
             if buckets >> bucket_of(owner) & 1:
                 held = self.owners[owner]
                 if held.entries:
-                    rows.append(Summary(owner, held.top, held.hash))
+                    rows.append(Summary(owner, held.max_version, held.hash))
         rows.sort(key=lambda row: row.owner)
         return rows
 
-    def after(self, owner: PeerName, version: int) -> list[Entry]:
+    def after(self, owner: PeerName, version: int) -> list[GossipEntry]:
         """Return a peer's gossip entries that are newer than `version`, oldest first.
 
         The peer's floor entry, which deletes all its older entries, comes last. The receiver then gets the new value of
@@ -178,7 +178,7 @@ class Channel:
         if held is None:
             return []
         fresh = [entry for entry in held.entries.values() if entry.version > version]
-        fresh.sort(key=lambda entry: (entry.key == FLOOR_KEY, entry.version))
+        fresh.sort(key=lambda entry: (entry.key == MIN_VERSION_KEY, entry.version))
         return fresh
 
     def changes(self) -> Iterable[ChannelChange]:
@@ -188,35 +188,37 @@ class Channel:
             for key in sorted(live_keys(held)):
                 yield ChannelChange(owner, key, held.entries[key].value)
 
-    def _raise_floor(self, held: OwnerEntries, entry: Entry) -> Merged:
+    def _raise_min_version(self, owner_entries: OwnerEntries, entry: GossipEntry) -> MergeResult:
         """Apply a peer's new floor (minimum valid version), and remove its entries up to that version."""
         if entry.value != b"":
-            return _BAD_FLOOR
-        dead = [old for old in held.entries.values() if old.version <= entry.version and old.key != FLOOR_KEY]
+            return _BAD_MIN_VERSION
+        dead = [
+            old for old in owner_entries.entries.values() if old.version <= entry.version and old.key != MIN_VERSION_KEY
+        ]
         for old in dead:
-            self._remove(held, old)
-        self._replace(held, held.entries.get(FLOOR_KEY), entry)
-        held.floor = entry.version
+            self._remove(owner_entries, old)
+        self._replace(owner_entries, owner_entries.entries.get(MIN_VERSION_KEY), entry)
+        owner_entries.min_version = entry.version
         removed = sorted(old.key for old in dead if old.value is not None)
         changes = tuple(ChannelChange(entry.owner, key, None) for key in removed)
-        return Merged(True, changes, tuple(sorted(old.key for old in dead)))
+        return MergeResult(True, changes, tuple(sorted(old.key for old in dead)))
 
-    def _replace(self, held: OwnerEntries, old: Entry | None, entry: Entry) -> None:
+    def _replace(self, owner_entries: OwnerEntries, old: GossipEntry | None, entry: GossipEntry) -> None:
         if old is not None:
-            self._remove(held, old)
-        held.entries[entry.key] = entry
-        held.top = max(held.top, entry.version)
-        held.tombstones += entry.value is None
-        held.size += entry.size
-        held.hash ^= entry.digest
+            self._remove(owner_entries, old)
+        owner_entries.entries[entry.key] = entry
+        owner_entries.max_version = max(owner_entries.max_version, entry.version)
+        owner_entries.tombstones += entry.value is None
+        owner_entries.size += entry.size
+        owner_entries.hash ^= entry.digest
         self.entry_count += 1
         self._account(entry.owner, entry.digest)
 
-    def _remove(self, held: OwnerEntries, old: Entry) -> None:
-        del held.entries[old.key]
-        held.tombstones -= old.value is None
-        held.size -= old.size
-        held.hash ^= old.digest
+    def _remove(self, owner_entries: OwnerEntries, old: GossipEntry) -> None:
+        del owner_entries.entries[old.key]
+        owner_entries.tombstones -= old.value is None
+        owner_entries.size -= old.size
+        owner_entries.hash ^= old.digest
         self.entry_count -= 1
         self._account(old.owner, old.digest)
 
@@ -229,6 +231,9 @@ class Channel:
         self.buckets[bucket_of(owner)] ^= digest
 
 
-def live_keys(held: OwnerEntries) -> list[bytes]:
-    """Return the keys of one peer's gossip entries, unsorted. Deleted keys and the reserved `FLOOR_KEY` are omitted."""
-    return [key for key, entry in held.entries.items() if entry.value is not None and key != FLOOR_KEY]
+def live_keys(owner_entries: OwnerEntries) -> list[bytes]:
+    """Return the keys of one peer's gossip entries, unsorted.
+
+    Deleted keys and the reserved `MIN_VERSION_KEY` are omitted.
+    """
+    return [key for key, entry in owner_entries.entries.items() if entry.value is not None and key != MIN_VERSION_KEY]

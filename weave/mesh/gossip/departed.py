@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from weave.mesh import limits
 from weave.mesh.gossip.channel import Channel
-from weave.mesh.gossip.entries import FLOOR_KEY
+from weave.mesh.gossip.entries import MIN_VERSION_KEY
 from weave.mesh.peers import RetentionRule
 from weave.names import PeerName
 
@@ -79,7 +79,7 @@ class DepartedPeers:
             (owner, entry.key, entry.value)
             for owner in owners
             for entry in channel.owners[owner].entries.values()
-            if entry.value is not None and entry.key != FLOOR_KEY
+            if entry.value is not None and entry.key != MIN_VERSION_KEY
         ]
         rule = self._rules.get(channel.name)
         return {owner for owner, _, _ in entries} if rule is None else rule(entries)

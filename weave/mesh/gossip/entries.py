@@ -2,8 +2,8 @@
 
 An entry is never changed, only replaced by one with a higher version. A version has the owner's incarnation (restart
 count) in the upper bits and a counter in the lower 32 bits, so entries written after a restart replace older ones.
-A value of None is a tombstone. The entry under `FLOOR_KEY` is the owner's floor: it deletes the owner's other entries
-in the channel, up to and including the floor's version. `Signer` and `Verifier` keep cryptography out of this
+A value of None is a tombstone. The entry under `MIN_VERSION_KEY` is the owner's floor: it deletes the owner's other
+entries in the channel, up to and including the floor's version. `Signer` and `Verifier` keep cryptography out of this
 module.
 """
 
@@ -14,7 +14,7 @@ from typing import Protocol
 from weave import wire
 from weave.names import PeerName, peer_name_to_bytes
 
-FLOOR_KEY = b""
+MIN_VERSION_KEY = b""
 INCARNATION_SHIFT = 32
 SIGNATURE_BYTES = 64
 """The size of an Ed25519 signature."""
@@ -42,7 +42,7 @@ class Verifier(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class GossipEntry:
     """A gossip entry: the value that one peer published for one key, with its version."""
 
     owner: PeerName
@@ -77,11 +77,11 @@ def size_of(key: bytes, value: bytes | None, signature_bytes: int) -> int:
     return len(key) + len(value or b"") + signature_bytes + 16
 
 
-def supersedes(new: Entry, held: Entry) -> bool:
-    """Return whether the entry `new` replaces the entry `held`. The higher version wins; the value breaks ties."""
-    if new.version != held.version:
-        return new.version > held.version
-    return _rank(new) > _rank(held)
+def supersedes(new: GossipEntry, stored: GossipEntry) -> bool:
+    """Return whether the entry `new` replaces the entry `stored`. The higher version wins; the value breaks ties."""
+    if new.version != stored.version:
+        return new.version > stored.version
+    return _rank(new) > _rank(stored)
 
 
 def signed_bytes(channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None) -> bytes:
@@ -89,11 +89,13 @@ def signed_bytes(channel: str, owner: PeerName, key: bytes, version: int, value:
     return wire.pack([_CONTEXT, channel, peer_name_to_bytes(owner), key, version, value])
 
 
-def write_entry(channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None, signer: Signer) -> Entry:
+def write_entry(
+    channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None, signer: Signer
+) -> GossipEntry:
     """Return a new signed entry of this peer."""
-    return Entry(owner, key, version, value, signer.sign(signed_bytes(channel, owner, key, version, value)))
+    return GossipEntry(owner, key, version, value, signer.sign(signed_bytes(channel, owner, key, version, value)))
 
 
-def _rank(entry: Entry) -> tuple[bool, bytes]:
+def _rank(entry: GossipEntry) -> tuple[bool, bytes]:
     """Return the sort key that breaks a tie between entries of the same version. Only equal values sort equal."""
     return entry.value is not None, entry.value or b""

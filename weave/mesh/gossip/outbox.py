@@ -8,8 +8,8 @@ disappears temporarily at the receiver.
 from collections.abc import Callable, Collection, Iterable
 
 from weave.mesh import limits
-from weave.mesh.gossip.entries import FLOOR_KEY, Entry
-from weave.mesh.messages import Delta, Group
+from weave.mesh.gossip.entries import MIN_VERSION_KEY, GossipEntry
+from weave.mesh.messages import Delta, EntryGroup
 from weave.names import PeerName
 
 IdentityOf = Callable[[PeerName], bytes | None]
@@ -19,7 +19,7 @@ class Outbox:
     """The entries that are queued for one connection."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, dict[tuple[PeerName, bytes], Entry]] = {}
+        self._waiting: dict[str, dict[tuple[PeerName, bytes], GossipEntry]] = {}
         self._answering: set[str] = set()
 
     def __bool__(self) -> bool:
@@ -28,7 +28,7 @@ class Outbox:
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values()))
 
-    def add(self, channel: str, entries: Iterable[Entry]) -> None:
+    def add(self, channel: str, entries: Iterable[GossipEntry]) -> None:
         """Queue entries; each replaces a queued entry with the same key."""
         waiting = self._waiting.setdefault(channel, {})
         for entry in entries:
@@ -38,13 +38,13 @@ class Outbox:
         """Mark the end of an anti-entropy reply. The last message of the reply then carries the local root hash."""
         self._answering.add(channel)
 
-    def drain(self, root_of: Callable[[str], int], identity_of: IdentityOf, most: int) -> list[Delta]:
-        """Dequeue gossip entries, and return them in at most `most` delta messages."""
+    def drain(self, root_of: Callable[[str], int], identity_of: IdentityOf, max_messages: int) -> list[Delta]:
+        """Dequeue gossip entries, and return them in at most `max_messages` delta messages."""
         deltas: list[Delta] = []
         for channel in sorted(self._waiting.keys() | self._answering):
             waiting = self._waiting.pop(channel, {})
             chunks = _chunks(_in_order(waiting.values()))
-            room = most - len(deltas)
+            room = max_messages - len(deltas)
             for chunk in chunks[room:]:
                 self.add(channel, chunk)
             deltas += [Delta(channel, _groups(chunk, identity_of)) for chunk in chunks[:room]]
@@ -54,15 +54,15 @@ class Outbox:
         return deltas
 
 
-def _in_order(entries: Collection[Entry]) -> list[Entry]:
+def _in_order(entries: Collection[GossipEntry]) -> list[GossipEntry]:
     """Sort entries by owner and version. Each owner's floor (minimum valid version) comes last."""
     if len(entries) < 2:
         return list(entries)
-    return sorted(entries, key=lambda entry: (entry.owner, entry.key == FLOOR_KEY, entry.version))
+    return sorted(entries, key=lambda entry: (entry.owner, entry.key == MIN_VERSION_KEY, entry.version))
 
 
-def _chunks(entries: list[Entry]) -> list[list[Entry]]:
-    chunks: list[list[Entry]] = []
+def _chunks(entries: list[GossipEntry]) -> list[list[GossipEntry]]:
+    chunks: list[list[GossipEntry]] = []
     room = 0
     for entry in entries:
         if entry.size > room or not chunks:
@@ -75,14 +75,14 @@ def _chunks(entries: list[Entry]) -> list[list[Entry]]:
     return chunks
 
 
-def _groups(entries: list[Entry], identity_of: IdentityOf) -> tuple[Group, ...]:
+def _groups(entries: list[GossipEntry], identity_of: IdentityOf) -> tuple[EntryGroup, ...]:
     """Group sorted gossip entries by the peer that wrote them. Skip peers that have since left the mesh."""
-    by_owner: dict[PeerName, list[Entry]] = {}
+    by_owner: dict[PeerName, list[GossipEntry]] = {}
     for entry in entries:
         by_owner.setdefault(entry.owner, []).append(entry)
     groups = []
     for owner, owned in by_owner.items():
         identity = identity_of(owner)
         if identity is not None:
-            groups.append(Group(owner, identity, tuple(owned)))
+            groups.append(EntryGroup(owner, identity, tuple(owned)))
     return tuple(groups)

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from store.changes import Change
 from weave.errors import LocalError, RemoteError
 from weave.mesh import limits
-from weave.mesh.connections import Connection
+from weave.mesh.connections import MeshConnection
 from weave.mesh.gossip import rows
 from weave.mesh.gossip.anti_entropy import AntiEntropy, Replica
-from weave.mesh.gossip.author import Author, Written
+from weave.mesh.gossip.author import Author, WriteResult
 from weave.mesh.gossip.channel import Channel, live_keys
-from weave.mesh.gossip.entries import FLOOR_KEY, ChannelChange, Entry, Signer, Verifier, signed_bytes
+from weave.mesh.gossip.entries import MIN_VERSION_KEY, ChannelChange, GossipEntry, Signer, Verifier, signed_bytes
 from weave.mesh.gossip.own_versions import OwnVersions
-from weave.mesh.messages import Delta, Group, Message
+from weave.mesh.messages import Delta, EntryGroup, Message
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.views import ChannelView
@@ -29,7 +29,7 @@ BAD_SIGNATURE = "bad signature"
 UNKNOWN_CHANNEL = "unknown channel"
 MALFORMED_ENTRY = "malformed entry"
 
-NextHops = Callable[[PeerName, int | None, float], Iterable[Connection]]
+NextHops = Callable[[PeerName, int | None, float], Iterable[MeshConnection]]
 """Returns the connections on which to forward entries, given their owner, the ingress connection and the time."""
 DUPLICATE_NAME = "duplicate name"
 WRONG_NAME = "name does not belong to the key"
@@ -84,13 +84,13 @@ class Identities:
 
 
 @dataclass(slots=True)
-class Received:
+class ReceiveResult:
     """The result of merging received gossip entries: changes for the listeners, and rows for the state file."""
 
     changes: list[ChannelChange] = field(default_factory=list)
     rows: list[Change] = field(default_factory=list)
     is_new: bool = False
-    foreign: list[Entry] = field(default_factory=list)
+    foreign: list[GossipEntry] = field(default_factory=list)
     """Entries under the local key that are newer than the state file and that this process did not write."""
     is_from_clone: bool = False
     """Whether only a clone of this peer can have written the foreign entries."""
@@ -108,28 +108,28 @@ class Gossip:
     """All gossip channels of this peer."""
 
     def __init__(
-        self, me: LocalPeer, signer: Signer, verifier: Verifier, config: MeshConfig, restored: rows.Tables
+        self, local_peer: LocalPeer, signer: Signer, verifier: Verifier, config: MeshConfig, restored: rows.Tables
     ) -> None:
         self.refused: Counter[str] = Counter()
         self.identities = Identities(verifier)
         self.replicas: dict[str, Replica] = {}
         self.anti_entropy: dict[str, AntiEntropy] = {}
         self.authors: dict[str, Author] = {}
-        self.own_versions = OwnVersions(me.incarnation)
-        self._me = me.name
+        self.own_versions = OwnVersions(local_peer.incarnation)
+        self._local_peer = local_peer.name
         self._verifier = verifier
         self._decoders = {**config.decoders, topology.CHANNEL: topology.decode_entry}
         self._stored_identities: set[PeerName] = set()
         self._collected: OrderedDict[int, None] = OrderedDict()
         """The digests of garbage-collected entries that older routers still offer, the oldest first."""
-        self.identities.admit(me.name, me.identity)
+        self.identities.admit(local_peer.name, local_peer.identity)
         for name in sorted({topology.CHANNEL, *config.channels}):
             replica = Replica(Channel(name, durable=name in config.durable))
             self.replicas[name] = replica
             self.anti_entropy[name] = AntiEntropy(replica)
         self._restore(restored)
         for name, replica in self.replicas.items():
-            self.authors[name] = Author(me.name, replica.channel, signer, me.incarnation)
+            self.authors[name] = Author(local_peer.name, replica.channel, signer, local_peer.incarnation)
 
     def channel(self, name: str) -> Channel:
         """Return a channel; raise `LocalError` if there is none of this name."""
@@ -153,13 +153,13 @@ class Gossip:
     def publish(self, name: str, key: bytes, value: bytes | None, next_hops: NextHops, now: float) -> list[Change]:
         """Write a gossip entry of this peer and queue it for the neighbours; return the state file rows to store."""
         self.check(name, key, value)
-        return self._own(name, self.authors[name].write(key, value), next_hops, now)
+        return self._queue_own_entries(name, self.authors[name].write(key, value), next_hops, now)
 
     def sweep(self, next_hops: NextHops, now: float) -> None:
         """Delete the entries of this peer's previous processes, except in persisted channels and the topology."""
         for name, replica in self.replicas.items():
             if not replica.channel.durable and name != topology.CHANNEL:
-                self._own(name, self.authors[name].sweep(), next_hops, now)
+                self._queue_own_entries(name, self.authors[name].sweep(), next_hops, now)
 
     def bump_incarnation(self, next_hops: NextHops, now: float) -> bool:
         """Raise the incarnation number and republish this peer's entries, to supersede those of another process.
@@ -171,34 +171,34 @@ class Gossip:
         for name, author in self.authors.items():
             author.bump_incarnation(self.own_versions.first)
             if not self.replicas[name].channel.durable:
-                self._own(name, author.raise_floor(), next_hops, now)
+                self._queue_own_entries(name, author.raise_min_version(), next_hops, now)
         return True
 
     def withdraw(self, next_hops: NextHops, now: float) -> None:
         """Delete this peer's entries in non-persisted channels, except its list of connections, which routing needs."""
         for name, replica in self.replicas.items():
-            held = replica.channel.held(self._me)
+            held = replica.channel.entries_of(self._local_peer)
             if replica.channel.durable or held is None:
                 continue
             for key in sorted(live_keys(held)):
                 if (name, key) != (topology.CHANNEL, topology.LINKS_KEY):
-                    self._own(name, self.authors[name].write(key, None), next_hops, now)
+                    self._queue_own_entries(name, self.authors[name].write(key, None), next_hops, now)
 
-    def receive(self, conn: int, delta: Delta, next_hops: NextHops, now: float) -> Received:
+    def receive(self, connection_id: int, delta: Delta, next_hops: NextHops, now: float) -> ReceiveResult:
         """Merge received gossip entries, and queue the new entries for forwarding."""
-        received = Received()
+        received = ReceiveResult()
         self._count(MALFORMED_ENTRY, delta.malformed)
         replica = self.replicas.get(delta.channel)
         if replica is None:
             self._count(UNKNOWN_CHANNEL)
             return received
         for group in delta.groups:
-            self._receive_group(replica, conn, group, received, next_hops, now)
+            self._receive_group(replica, connection_id, group, received, next_hops, now)
         if received.is_new:
             replica.merged_at = now
         return received
 
-    def compare_roots(self, connection: Connection, is_first: bool, is_quiet: bool, now: float) -> list[Message]:
+    def compare_roots(self, connection: MeshConnection, is_first: bool, is_quiet: bool, now: float) -> list[Message]:
         """Compare a heartbeat's root hashes with the local hashes; return the messages that start anti-entropy.
 
         `is_first` marks the first heartbeat on the connection. `is_quiet` means that no peer joined or left recently.
@@ -208,13 +208,13 @@ class Gossip:
             if is_first:
                 messages += anti_entropy.start_first(connection, now)
             else:
-                messages += anti_entropy.compare(connection, now, quiet=is_quiet)
+                messages += anti_entropy.compare(connection, now, is_quiet=is_quiet)
         return messages
 
-    def drop(self, conn: int) -> None:
+    def drop(self, connection_id: int) -> None:
         """Discard the anti-entropy exchanges of a closed connection."""
         for anti_entropy in self.anti_entropy.values():
-            anti_entropy.drop(conn)
+            anti_entropy.drop(connection_id)
 
     def channels(self) -> list[tuple[str, Channel]]:
         """Return all channels with their names, sorted."""
@@ -244,7 +244,7 @@ class Gossip:
         If an older router will offer the entries again (`is_offered_again`), ignore them from now on.
         """
         for _, channel in self.channels():
-            held = channel.held(owner)
+            held = channel.entries_of(owner)
             if is_offered_again and channel.durable and held is not None:
                 self._collected.update((entry.digest, None) for entry in held.entries.values())
         while len(self._collected) > limits.MAX_COLLECTED_ENTRIES:
@@ -260,7 +260,7 @@ class Gossip:
         removed = Removed()
         has_other_entries = False
         for name, channel in self.channels():
-            held = channel.held(owner)
+            held = channel.entries_of(owner)
             if held is None:
                 continue
             if channel.durable != durable:
@@ -296,10 +296,12 @@ class Gossip:
         Entries in channels that are not persisted can expire. A peer's pinned public key can expire too, unless the
         peer has entries in a persisted channel.
         """
-        owners: dict[bool, set[PeerName]] = {True: set(), False: set()}
+        durable: set[PeerName] = set()
+        volatile: set[PeerName] = set()
         for replica in self.replicas.values():
-            owners[replica.channel.durable].update(replica.channel.owners)
-        return owners[False] | (self.identities.names() - owners[True])
+            owners = durable if replica.channel.durable else volatile
+            owners.update(replica.channel.owners)
+        return volatile | (self.identities.names() - durable)
 
     def roots(self) -> tuple[tuple[str, int], ...]:
         """Return the root hashes of all non-empty channels, for a heartbeat."""
@@ -311,7 +313,13 @@ class Gossip:
         return self.replicas[name].channel.root
 
     def _receive_group(
-        self, replica: Replica, conn: int, group: Group, received: Received, next_hops: NextHops, now: float
+        self,
+        replica: Replica,
+        connection_id: int,
+        group: EntryGroup,
+        received: ReceiveResult,
+        next_hops: NextHops,
+        now: float,
     ) -> None:
         channel = replica.channel
         fresh = [entry for entry in group.entries if channel.is_new(entry)]
@@ -323,25 +331,28 @@ class Gossip:
         if rejection:
             self._count(rejection, len(fresh))
             return
-        fresh = [each for each in fresh if each.owner == group.owner and self._verify(channel.name, group, each)]
+        fresh = [entry for entry in fresh if entry.owner == group.owner and self._verify(channel.name, group, entry)]
         if not fresh:
             return
         self.identities.admit(group.owner, group.identity)
-        if group.owner == self._me:
+        if group.owner == self._local_peer:
             fresh = self._handle_foreign(replica, fresh, received, now)
         merged = self._merge(replica, fresh, received)
         if merged:
             received.is_new = True
             replica.merges += len(merged)
-            for connection in next_hops(group.owner, conn, now):
+            for connection in next_hops(group.owner, connection_id, now):
                 connection.outbox.add(channel.name, merged)
 
-    def _handle_foreign(self, replica: Replica, fresh: list[Entry], received: Received, now: float) -> list[Entry]:
+    def _handle_foreign(
+        self, replica: Replica, fresh: list[GossipEntry], received: ReceiveResult, now: float
+    ) -> list[GossipEntry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
 
         A durable (persisted) channel merges the entries. In any other channel, this peer overwrites or deletes them.
         """
-        own, top = self.own_versions, max(entry.version for entry in fresh)
+        own = self.own_versions
+        top = max(entry.version for entry in fresh)
         if replica.channel.durable:
             self.authors[replica.channel.name].continue_above(top)
         if own.is_foreign(top):
@@ -350,10 +361,10 @@ class Gossip:
         received.is_new = True
         return fresh if replica.channel.durable else []
 
-    def _merge(self, replica: Replica, fresh: list[Entry], received: Received) -> list[Entry]:
+    def _merge(self, replica: Replica, fresh: list[GossipEntry], received: ReceiveResult) -> list[GossipEntry]:
         channel = replica.channel
         if len(fresh) > 1:
-            fresh.sort(key=lambda entry: (entry.key == FLOOR_KEY, entry.version))
+            fresh.sort(key=lambda entry: (entry.key == MIN_VERSION_KEY, entry.version))
         kept = []
         for entry in fresh:
             merged = channel.put(entry)
@@ -367,18 +378,20 @@ class Gossip:
                 received.rows.extend(self._rows(channel.name, entry.owner, [entry], merged.dropped))
         return kept
 
-    def _own(self, name: str, written: Written, next_hops: NextHops, now: float) -> list[Change]:
+    def _queue_own_entries(self, name: str, written: WriteResult, next_hops: NextHops, now: float) -> list[Change]:
         """Queue this peer's newly written gossip entries for its neighbours; return the database rows to store."""
         if not written.entries:
             return []
         replica = self.replicas[name]
         replica.merges += len(written.entries)
         replica.merged_at = now
-        for connection in next_hops(self._me, None, now):
+        for connection in next_hops(self._local_peer, None, now):
             connection.outbox.add(name, written.entries)
-        return self._rows(name, self._me, written.entries, written.dropped) if replica.channel.durable else []
+        return self._rows(name, self._local_peer, written.entries, written.dropped) if replica.channel.durable else []
 
-    def _rows(self, name: str, owner: PeerName, entries: Iterable[Entry], dropped: tuple[bytes, ...]) -> list[Change]:
+    def _rows(
+        self, name: str, owner: PeerName, entries: Iterable[GossipEntry], dropped: tuple[bytes, ...]
+    ) -> list[Change]:
         changes: list[Change] = []
         if owner not in self._stored_identities:
             self._stored_identities.add(owner)
@@ -387,7 +400,7 @@ class Gossip:
         changes.extend(rows.entry_row(name, entry) for entry in entries)
         return changes
 
-    def _verify(self, channel: str, group: Group, entry: Entry) -> bool:
+    def _verify(self, channel: str, group: EntryGroup, entry: GossipEntry) -> bool:
         data = signed_bytes(channel, entry.owner, entry.key, entry.version, entry.value)
         if self._verifier.verify(group.identity, entry.signature, data):
             return True

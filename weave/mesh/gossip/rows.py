@@ -15,7 +15,7 @@ from store.changes import Delete, Put
 from weave import wire
 from weave.errors import RemoteError
 from weave.mesh.dialing import stored_peers
-from weave.mesh.gossip.entries import Entry
+from weave.mesh.gossip.entries import GossipEntry
 from weave.mesh.messages import decode_entry
 from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
@@ -26,7 +26,7 @@ TABLES = (ENTRY_TABLE, IDENTITY_TABLE, stored_peers.TABLE)
 Tables: TypeAlias = Mapping[str, Mapping[bytes, bytes]]
 
 
-def entry_row(channel: str, entry: Entry) -> Put:
+def entry_row(channel: str, entry: GossipEntry) -> Put:
     """Return the database write that stores a gossip entry."""
     value = wire.pack([entry.version, entry.value, entry.signature])
     return Put(ENTRY_TABLE, _key(channel, entry.owner, entry.key), value)
@@ -47,7 +47,7 @@ def dropped_identity_row(owner: PeerName) -> Delete:
     return Delete(IDENTITY_TABLE, peer_name_to_bytes(owner))
 
 
-def read(tables: Tables) -> tuple[list[tuple[PeerName, bytes]], list[tuple[str, Entry]]]:
+def read(tables: Tables) -> tuple[list[tuple[PeerName, bytes]], list[tuple[str, GossipEntry]]]:
     """Decode the state file's mesh tables into peers' public keys and (channel, gossip entry) pairs."""
     identities = [
         (peer_name_from_bytes(key), value)
@@ -57,7 +57,7 @@ def read(tables: Tables) -> tuple[list[tuple[PeerName, bytes]], list[tuple[str, 
     return identities, list(_read_entries(tables.get(ENTRY_TABLE, {})))
 
 
-def _read_entries(stored: Mapping[bytes, bytes]) -> Iterator[tuple[str, Entry]]:
+def _read_entries(stored: Mapping[bytes, bytes]) -> Iterator[tuple[str, GossipEntry]]:
     for key, value in sorted(stored.items()):
         channel, _, rest = key.partition(b"\0")
         try:

@@ -9,73 +9,74 @@ from collections.abc import Iterable
 from math import inf
 
 from weave.mesh import limits
-from weave.mesh.connections import Connection
-from weave.mesh.effects import Effect, Send
+from weave.mesh.connections import MeshConnection
+from weave.mesh.effects import Effect, SendOnConnection
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.messages import Delta, Message, Unicast, size_of
 
 
 class GossipSender:
-    """Batches the outgoing messages of each connection, and turns them into `Send` effects."""
+    """Batches the outgoing messages of each connection, and turns them into `SendOnConnection` effects."""
 
     def __init__(self, gossip: Gossip, effects: list[Effect]) -> None:
         self._gossip = gossip
         self._effects = effects
         self.sent_bytes: Counter[str] = Counter()
         """The bytes of gossip by channel, before encryption."""
-        self._waiting: dict[int, Connection] = {}
+        self._waiting: dict[int, MeshConnection] = {}
         """The connections whose outbox may contain entries."""
         self.flush_due = inf
         """When to send the queued gossip; infinity if none is queued."""
 
-    def send(self, connection: Connection, message: Message) -> None:
+    def send(self, connection: MeshConnection, message: Message) -> None:
         """Send a message immediately."""
-        self._effects.append(Send(connection.conn, message))
+        self._effects.append(SendOnConnection(connection.connection_id, message))
 
-    def send_all(self, connection: Connection, messages: Iterable[Message]) -> None:
+    def send_all(self, connection: MeshConnection, messages: Iterable[Message]) -> None:
         """Send several messages immediately."""
         for message in messages:
             self.send(connection, message)
 
-    def relay(self, connection: Connection, message: Unicast) -> bool:
+    def relay(self, connection: MeshConnection, message: Unicast) -> bool:
         """Send a unicast message, or queue it while the connection is congested; return False if the queue is full."""
         if not connection.is_congested:
             self.send(connection, message)
-        elif len(connection.held) < limits.MAX_UNICASTS_HELD:
-            connection.held.append(message)
+        elif len(connection.queued_unicasts) < limits.MAX_UNICASTS_HELD:
+            connection.queued_unicasts.append(message)
         else:
             return False
         return True
 
-    def resume(self, connection: Connection) -> None:
+    def resume(self, connection: MeshConnection) -> None:
         """Send the queued unicast messages when the connection is no longer congested."""
-        while connection.held:
-            self.send(connection, connection.held.popleft())
+        while connection.queued_unicasts:
+            self.send(connection, connection.queued_unicasts.popleft())
 
-    def await_flush(self, connections: Iterable[Connection], now: float) -> None:
+    def await_flush(self, connections: Iterable[MeshConnection], now: float) -> None:
         """Schedule the queued gossip of these connections to be sent by the next `flush_all`."""
         for connection in connections:
-            self._waiting[connection.conn] = connection
+            self._waiting[connection.connection_id] = connection
         self.flush_due = min(self.flush_due, now + limits.FLUSH_DELAY_S)
 
-    def drop(self, connection: Connection) -> None:
+    def drop(self, connection: MeshConnection) -> None:
         """Discard the send state of a closed connection."""
-        self._waiting.pop(connection.conn, None)
+        self._waiting.pop(connection.connection_id, None)
 
     def flush_all(self, now: float) -> None:
         """Send a batch on every connection with queued gossip; schedule the next flush if more is queued."""
-        waiting, self._waiting = self._waiting, {}
-        for conn, connection in waiting.items():
+        waiting = self._waiting
+        self._waiting = {}
+        for connection_id, connection in waiting.items():
             if self._flush(connection):
-                self._waiting[conn] = connection
+                self._waiting[connection_id] = connection
         self.flush_due = now + limits.FLUSH_DELAY_S if self._waiting else inf
 
-    def flush_now(self, connection: Connection, now: float) -> None:
+    def flush_now(self, connection: MeshConnection, now: float) -> None:
         """Send a batch of queued gossip on this connection immediately; schedule the next flush if more is queued."""
         if connection.outbox and self._flush(connection):
             self.await_flush([connection], now)
 
-    def _flush(self, connection: Connection) -> bool:
+    def _flush(self, connection: MeshConnection) -> bool:
         """Send the next batch of gossip unless the connection is congested; return whether more can be sent."""
         if connection.is_congested or not connection.is_established:
             return False

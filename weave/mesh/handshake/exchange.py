@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 
 from weave.errors import LocalError, RemoteError
-from weave.mesh.handshake.framing import Session
+from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.hello import MAX_HELLO_BYTES, Hello
 from weave.mesh.handshake.preamble import PREAMBLE_BYTES, Preamble, check_prefix
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, HandshakeRefused, Reason, Refusal, printable
@@ -70,7 +70,7 @@ class Established:
     """The result of a successful handshake. `leftover` holds the bytes received after the last handshake message."""
 
     hello: Hello
-    session: Session
+    session: NoiseSession
     leftover: bytes
     protocol: int
     """The protocol version that both ends use."""
@@ -254,7 +254,7 @@ class Handshake:
         self._buffer.clear()
         noise = self._noise_state()
         self.established = Established(
-            self._remote, Session(send, receive), leftover, self._protocol, noise.psk_index, noise.psk
+            self._remote, NoiseSession(send, receive), leftover, self._protocol, noise.psk_index, noise.psk
         )
 
     # -- hellos and verdicts ------------------------------------------------------------------------------------------
@@ -284,7 +284,8 @@ class Handshake:
         if isinstance(reason, tuple):
             raise self.refuse(*reason)
         if reason is not None:
-            local_label, remote_label = _label(self._hello), _label(remote)
+            local_label = _label(self._hello)
+            remote_label = _label(remote)
             raise self.refuse(reason, f"{local_label} refused {remote_label}")
         self._send(_Kind.VERDICT, self._ciphers[0].encrypt(b""))
 
@@ -343,6 +344,6 @@ def decode_refusal(body: bytes) -> tuple[Reason, str]:
         received = expect_list(unpack(body, max_bytes=MAX_REFUSAL_BYTES, max_items=4), "a refusal")
         code, detail, *_ = [*received, None, None]
         reason = Reason.from_code(expect_int(code, "a reason")).mirrored
-        return reason, expect_str(detail, "a detail", most=MAX_DETAIL_CHARACTERS)
+        return reason, expect_str(detail, "a detail", max_len=MAX_DETAIL_CHARACTERS)
     except WireError:
         return Reason.OTHER, ""

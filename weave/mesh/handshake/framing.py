@@ -30,7 +30,7 @@ class FramingError(RemoteError):
     """The received records are invalid: altered, replayed, or too long. The connection must be closed."""
 
 
-class Session:
+class NoiseSession:
     """Encrypts the outgoing and decrypts the incoming messages of a control connection after its handshake."""
 
     __slots__ = ("_buffer", "_is_broken", "_partial", "_receive", "_send")
@@ -45,16 +45,16 @@ class Session:
         """The pieces of an incomplete message; at most `MAX_MESSAGE_BYTES`."""
         self._is_broken = False
 
-    def seal(self, message: bytes) -> bytes:
+    def encrypt(self, message: bytes) -> bytes:
         """Encrypt a message into records. The caller must send all records in encryption order."""
         if len(message) <= MAX_PIECE_BYTES:
-            return self._seal_piece(_LAST, message)
+            return self._encrypt_fragment(_LAST, message)
         if len(message) > MAX_MESSAGE_BYTES:
             raise LocalError(f"a message of {len(message)} bytes is over the limit of {MAX_MESSAGE_BYTES}; split it")
         last = (len(message) - 1) // MAX_PIECE_BYTES * MAX_PIECE_BYTES
         pieces = [message[at : at + MAX_PIECE_BYTES] for at in range(0, last, MAX_PIECE_BYTES)]
-        records = [self._seal_piece(_MORE, piece) for piece in pieces]
-        return b"".join(records) + self._seal_piece(_LAST, message[last:])
+        records = [self._encrypt_fragment(_MORE, piece) for piece in pieces]
+        return b"".join(records) + self._encrypt_fragment(_LAST, message[last:])
 
     def receive(self, data: bytes) -> list[bytes]:
         """Decrypt received bytes and return the complete messages; after a `FramingError`, all further calls fail."""
@@ -66,9 +66,9 @@ class Session:
             self._is_broken = True
             raise
 
-    def _seal_piece(self, flag: bytes, piece: bytes) -> bytes:
+    def _encrypt_fragment(self, flag: bytes, fragment: bytes) -> bytes:
         send = self._send
-        sealed = send.encrypt(flag + piece)
+        sealed = send.encrypt(flag + fragment)
         if send.nonce % REKEY_RECORDS == 0:
             send.rekey()
         return _LENGTH.pack(len(sealed)) + sealed
@@ -77,7 +77,8 @@ class Session:
         buffer = self._buffer
         buffer += data
         messages: list[bytes] = []
-        start, available = 0, len(buffer)
+        start = 0
+        available = len(buffer)
         while available - start >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(buffer, start)
             if length < MIN_RECORD_BYTES:
@@ -85,23 +86,24 @@ class Session:
             end = start + _LENGTH.size + length
             if end > available:
                 break
-            message = self._open_record(buffer[start + _LENGTH.size : end])
+            message = self._decrypt_record(buffer[start + _LENGTH.size : end])
             if message is not None:
                 messages.append(message)
             start = end
         del buffer[:start]
         return messages
 
-    def _open_record(self, sealed: bytearray) -> bytes | None:
+    def _decrypt_record(self, ciphertext: bytearray) -> bytes | None:
         """Decrypt a record; return the reassembled message, or None if more fragments follow."""
         receive = self._receive
         try:
-            plaintext = receive.decrypt(sealed)
+            plaintext = receive.decrypt(ciphertext)
         except NoiseError as exc:
             raise FramingError(f"cannot decrypt a record: {exc}") from exc
         if receive.nonce % REKEY_RECORDS == 0:
             receive.rekey()
-        flag, piece = plaintext[:1], plaintext[1:]
+        flag = plaintext[:1]
+        piece = plaintext[1:]
         if flag == _LAST and not self._partial:
             return piece
         if len(self._partial) + len(piece) > MAX_MESSAGE_BYTES:

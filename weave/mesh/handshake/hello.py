@@ -63,7 +63,7 @@ class Hello:
         unknown = {key: cast("Plain", received[key]) for key in sorted(received.keys() - _FIELDS)}
         return cls(
             identity=decode_identity(identity),
-            nickname=expect_str(received.get("nickname"), "nickname", most=MAX_NICKNAME_CHARACTERS),
+            nickname=expect_str(received.get("nickname"), "nickname", max_len=MAX_NICKNAME_CHARACTERS),
             uid=expect_int(received.get("uid"), "uid"),
             protocol_min=expect_int(received.get("protocol_min"), "protocol_min", 1, 255),
             protocol_max=expect_int(received.get("protocol_max"), "protocol_max", 1, 255),

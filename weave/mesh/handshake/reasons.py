@@ -69,9 +69,9 @@ class Reason(Enum):
     )
     JOIN_CANCELLED = 24, "the joining host has cancelled its request; its token stays valid", True
 
-    def __init__(self, code: int, sentence: str, retry: bool) -> None:
+    def __init__(self, code: int, message: str, retry: bool) -> None:
         self.code = code
-        self.sentence = sentence
+        self.message = message
         self.retry = retry
         """Whether dialling the same address again may succeed."""
 
@@ -101,7 +101,7 @@ class HandshakeRefused(RemoteError):  # noqa: N818 - the name says what happened
     """Either peer refused the connection; send `reply` to the remote peer, then close the connection."""
 
     def __init__(self, reason: Reason, detail: str = "", reply: bytes = b"") -> None:
-        super().__init__(f"{reason.sentence} ({detail})" if detail else reason.sentence)
+        super().__init__(f"{reason.message} ({detail})" if detail else reason.message)
         self.reason = reason
         self.detail = detail
         self.reply = reply

@@ -2,7 +2,7 @@
 
 The view comes from the records in the channel `topology` (`apply`) and from the current local links (`set_own_links`).
 `refresh` recomputes the view, in milliseconds for a thousand peers. The results depend only on the records, so
-simulated peers share one result cache (`Memo`).
+simulated peers share one result cache (`RouteCache`).
 """
 
 from collections.abc import Iterable
@@ -14,7 +14,7 @@ from weave.mesh import limits
 from weave.mesh.dialing.dial_address import key_host
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.routing import topology
-from weave.mesh.routing.routes import EMPTY, Graph, Recent
+from weave.mesh.routing.routes import EMPTY, Graph, LruCache
 from weave.mesh.routing.topology import NO_LINKS, LinkRecord, LinksRecord, PeerRecord, Topology
 from weave.mesh.views import BroadcastRoute, LinkView, PeerView, UnicastRoute
 from weave.names import PeerName
@@ -28,22 +28,22 @@ Addresses = dict[PeerName, tuple[str, ...]]
 
 
 @dataclass(slots=True)
-class Memo:
+class RouteCache:
     """Caches route computations. In the simulator, all peers of one process share the cache."""
 
-    graphs: Recent[int, Graph] = field(default_factory=lambda: Recent(2))
-    links: Recent[tuple[PeerName, bytes], LinksRecord] = field(default_factory=lambda: Recent(0))
-    peers: Recent[bytes, PeerRecord] = field(default_factory=lambda: Recent(0))
-    addresses: Recent[tuple[int, frozenset[PeerName]], Addresses] = field(default_factory=lambda: Recent(1))
+    graphs: LruCache[int, Graph] = field(default_factory=lambda: LruCache(2))
+    links: LruCache[tuple[PeerName, bytes], LinksRecord] = field(default_factory=lambda: LruCache(0))
+    peers: LruCache[bytes, PeerRecord] = field(default_factory=lambda: LruCache(0))
+    addresses: LruCache[tuple[int, frozenset[PeerName]], Addresses] = field(default_factory=lambda: LruCache(1))
 
     @classmethod
-    def shared(cls) -> "Memo":
+    def shared(cls) -> "RouteCache":
         """Return a larger route cache for a simulation of thousands of peers."""
-        return cls(Recent(64), Recent(1 << 14), Recent(1 << 14), Recent(16))
+        return cls(LruCache(64), LruCache(1 << 14), LruCache(1 << 14), LruCache(16))
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class TopologyChange:
     """The topology changes that `refresh` detected, such as peers that became reachable or unreachable."""
 
     appeared: tuple[PeerName, ...]
@@ -56,18 +56,18 @@ class Reach:
     """Whether the links of so many peers changed that broadcast trees are not useful."""
 
 
-class Network:
+class MeshNetwork:
     """This peer's view of the mesh graph."""
 
-    def __init__(self, me: PeerName, memo: Memo) -> None:
-        self._me = me
-        self._memo = memo
+    def __init__(self, local_peer: PeerName, route_cache: RouteCache) -> None:
+        self._local_peer = local_peer
+        self._route_cache = route_cache
         self._topology = Topology()
         self._graph_key = -1
         self.graph = EMPTY
         self._rewired: set[PeerName] = set()
         """The peers whose links changed since the last refresh."""
-        self.reachable: frozenset[PeerName] = frozenset((me,))
+        self.reachable: frozenset[PeerName] = frozenset((local_peer,))
         self._has_new_records = False
         """Whether any peer published a new record of itself since the last refresh."""
         self._refused: list[str] = []
@@ -89,43 +89,47 @@ class Network:
             self._invalidate(change.owner)
             if change.key == topology.PEER_KEY:
                 self._set_peer(change.owner, self._read_peer(change.value))
-            elif change.key == topology.LINKS_KEY and change.owner != self._me:
+            elif change.key == topology.LINKS_KEY and change.owner != self._local_peer:
                 self._set_links(change.owner, self._read_links(change.owner, change.value))
-        refused, self._refused = self._refused, []
+        refused = self._refused
+        self._refused = []
         return refused
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
         """Replace this peer's own links in the topology."""
-        self._invalidate(self._me)
-        self._set_links(self._me, topology.links_record(self._me, links))
+        self._invalidate(self._local_peer)
+        self._set_links(self._local_peer, topology.links_record(self._local_peer, links))
 
-    def refresh(self) -> Reach:
+    def refresh(self) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
         is_rewired = self._graph_key != self._topology.fingerprint
         is_mass_change = is_rewired and len(self._rewired) > limits.MASS_CHANGE_PEERS
         if is_rewired:
             self._graph_key = self._topology.fingerprint
-            self.graph = self._memo.graphs.get(self._graph_key, self._build)
+            self.graph = self._route_cache.graphs.get(self._graph_key, self._build)
             self._rewired.clear()
-        has_new_records, self._has_new_records = self._has_new_records, False
-        before, self.reachable = self.reachable, self.graph.component(self._me)
+        has_new_records = self._has_new_records
+        self._has_new_records = False
+        before = self.reachable
+        self.reachable = self.graph.component(self._local_peer)
         if before is self.reachable or before == self.reachable:
-            return Reach((), (), has_new_records, is_rewired, is_mass_change)
-        appeared, vanished = sorted(self.reachable - before), sorted(before - self.reachable)
+            return TopologyChange((), (), has_new_records, is_rewired, is_mass_change)
+        appeared = sorted(self.reachable - before)
+        vanished = sorted(before - self.reachable)
         for name in (*appeared, *vanished):
             self._invalidate(name)
-        return Reach(tuple(appeared), tuple(vanished), has_new_records, is_rewired, is_mass_change)
+        return TopologyChange(tuple(appeared), tuple(vanished), has_new_records, is_rewired, is_mass_change)
 
-    def below(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
+    def downstream(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
         """Return the neighbours to which this peer forwards the gossip that `owner` wrote.
 
         They are this peer's children in `owner`'s broadcast tree, and neighbours whose link is not yet in the graph.
         """
-        local = self.graph.neighbours.get(self._me, ())
-        children = self.graph.children(owner, self._me)
+        local = self.graph.neighbours.get(self._local_peer, ())
+        children = self.graph.children(owner, self._local_peer)
         return [name for name in neighbours if name in children or name not in local]
 
-    def not_beside(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
+    def not_linked_to(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
         """Return this peer's neighbours that have no link to `owner`, and so need `owner`'s gossip relayed to them."""
         beside = self.graph.neighbours.get(owner, ())
         return [name for name in neighbours if name not in beside]
@@ -136,12 +140,14 @@ class Network:
 
     def addresses(self, root: int) -> Addresses:
         """Return the addresses at which the reachable peers may be dialled, cached by `root`, the topology's hash."""
-        return self._memo.addresses.get((root, self.reachable), self._find_addresses)
+        return self._route_cache.addresses.get((root, self.reachable), self._find_addresses)
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
         if self._sorted_views is None:
-            valid, renamed, self._renamed = self._views, self._renamed, set()
+            valid = self._views
+            renamed = self._renamed
+            self._renamed = set()
             if renamed:
                 valid = {
                     name: view for name, view in valid.items() if renamed.isdisjoint([link.peer for link in view.links])
@@ -164,7 +170,7 @@ class Network:
 
     def unicast_routes(self) -> list[UnicastRoute]:
         """Return the next hop to every reachable peer, sorted by name."""
-        hops = ((name, self.graph.next_hop(self._me, name)) for name in sorted(self.reachable))
+        hops = ((name, self.graph.next_hop(self._local_peer, name)) for name in sorted(self.reachable))
         return [UnicastRoute(name, hop if hop is not None else name) for name, hop in hops]
 
     def broadcast_routes(self) -> list[BroadcastRoute]:
@@ -172,7 +178,7 @@ class Network:
 
         Peers and neighbours are sorted by name.
         """
-        children = ((name, self.graph.children(name, self._me)) for name in sorted(self.reachable))
+        children = ((name, self.graph.children(name, self._local_peer)) for name in sorted(self.reachable))
         return [BroadcastRoute(name, tuple(sorted(below))) for name, below in children]
 
     def _build(self) -> Graph:
@@ -197,7 +203,7 @@ class Network:
         if value is None:
             return None
         try:
-            return self._memo.peers.get(value, lambda: topology.decode_peer(value))
+            return self._route_cache.peers.get(value, lambda: topology.decode_peer(value))
         except RemoteError:
             self._refused.append(BAD_PEER_RECORD)
             return None
@@ -206,7 +212,7 @@ class Network:
         if value is None:
             return NO_LINKS
         try:
-            return self._memo.links.get((owner, value), lambda: topology.decode_links(owner, value))
+            return self._route_cache.links.get((owner, value), lambda: topology.decode_links(owner, value))
         except RemoteError:
             self._refused.append(BAD_LINKS_RECORD)
             return NO_LINKS
@@ -217,23 +223,23 @@ class Network:
         If a peer publishes no addresses, use the source IPs of its connections to other peers, combined with its
         control port.
         """
-        found: dict[PeerName, dict[str, None]] = {}
+        by_peer: dict[PeerName, dict[str, None]] = {}
         ports = {}
         for name in sorted(self.reachable):
             record = self._topology.peers.get(name)
             if record is not None and record.control_port:
-                found[name] = {join_host_port(address, record.control_port): None for address in record.addresses}
+                by_peer[name] = {join_host_port(address, record.control_port): None for address in record.addresses}
                 if not record.addresses:
                     ports[name] = record.control_port
         for name in sorted(self.reachable):
             for link in self._topology.links.get(name, NO_LINKS).links:
                 if not link.address:
                     continue
-                if link.outbound and link.peer in found:
-                    found[link.peer][link.address] = None
+                if link.outbound and link.peer in by_peer:
+                    by_peer[link.peer][link.address] = None
                 elif link.peer in ports:
-                    found[link.peer][join_host_port(key_host(link.address), ports[link.peer])] = None
-        return {name: tuple(addresses)[:DISCOVERED_ADDRESSES] for name, addresses in found.items()}
+                    by_peer[link.peer][join_host_port(key_host(link.address), ports[link.peer])] = None
+        return {name: tuple(addresses)[:DISCOVERED_ADDRESSES] for name, addresses in by_peer.items()}
 
     def _peer_view(self, name: PeerName) -> PeerView:
         record = self._topology.peers.get(name)
@@ -246,7 +252,7 @@ class Network:
             nickname=record.nickname if record else "",
             uid=record.uid if record else 0,
             version=record.version if record else "",
-            is_self=name == self._me,
+            is_self=name == self._local_peer,
             reachable=name in self.reachable,
             control_port=record.control_port if record else 0,
             protocol_min=record.protocol_min if record else 0,

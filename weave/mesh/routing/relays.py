@@ -11,9 +11,9 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from weave.mesh import limits
-from weave.mesh.connections import Connection, Connections
+from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.gossip.sender import GossipSender
-from weave.mesh.routing.network import Network, Reach
+from weave.mesh.routing.network import MeshNetwork, TopologyChange
 from weave.names import PeerName
 
 if TYPE_CHECKING:
@@ -24,39 +24,39 @@ class Relays:
     """Choose the next hops of gossip."""
 
     def __init__(
-        self, me: PeerName, network: Network, connections: Connections, sender: GossipSender, rng: "Random"
+        self, local_peer: PeerName, network: MeshNetwork, connections: Connections, sender: GossipSender, rng: "Random"
     ) -> None:
-        self._me = me
+        self._local_peer = local_peer
         self._network = network
         self._connections = connections
         self._sender = sender
         self._rng = rng
         self._rewired_at = self._mass_change_at = -inf
 
-    def graph_changed(self, reach: Reach, now: float) -> None:
+    def graph_changed(self, change: TopologyChange, now: float) -> None:
         """Record the time of a topology change, because broadcast trees may be inconsistent until gossip converges."""
-        if reach.is_rewired:
+        if change.is_rewired:
             self._rewired_at = now
-            self._mass_change_at = now if reach.is_mass_change else self._mass_change_at
+            self._mass_change_at = now if change.is_mass_change else self._mass_change_at
 
-    def next_hops(self, owner: PeerName, source: int | None, now: float) -> list[Connection]:
+    def next_hops(self, owner: PeerName, source: int | None, now: float) -> list[MeshConnection]:
         """Return the connections on which to forward the gossip entries that `owner` wrote, and schedule the send.
 
         `source` is the connection on which the entries arrived; they are not sent back on it.
         """
         chosen = self._connections.chosen
-        names: Iterable[PeerName] = chosen if owner == self._me else self._relays(owner, chosen, now)
-        found = [chosen[name] for name in names if name != owner and chosen[name].conn != source]
-        self._sender.await_flush(found, now)
-        return found
+        names: Iterable[PeerName] = chosen if owner == self._local_peer else self._relays(owner, chosen, now)
+        connections = [chosen[name] for name in names if name != owner and chosen[name].connection_id != source]
+        self._sender.await_flush(connections, now)
+        return connections
 
     def _relays(self, owner: PeerName, neighbours: Iterable[PeerName], now: float) -> list[PeerName]:
         if owner not in self._network.reachable or now - self._mass_change_at < limits.CONVERGENCE_S:
-            return self._sample(self._network.not_beside(owner, neighbours), limits.EPIDEMIC_FANOUT)
-        below = self._network.below(owner, neighbours)
+            return self._sample(self._network.not_linked_to(owner, neighbours), limits.EPIDEMIC_FANOUT)
+        below = self._network.downstream(owner, neighbours)
         if not self._network.is_stale and now - self._rewired_at >= limits.CONVERGENCE_S:
             return below
-        others = [name for name in self._network.not_beside(owner, neighbours) if name not in below]
+        others = [name for name in self._network.not_linked_to(owner, neighbours) if name not in below]
         return [*below, *self._sample(others, limits.CONVERGENCE_FANOUT)]
 
     def _sample(self, names: list[PeerName], count: int) -> list[PeerName]:

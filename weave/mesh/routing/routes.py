@@ -41,7 +41,7 @@ class Graph:
         self._trees: dict[PeerName, Tree] = {}
         self._component_of: dict[PeerName, frozenset[PeerName]] = {}
 
-    def updated(self, claims: Claims, rewired: Iterable[PeerName]) -> "Graph":
+    def updated(self, published_links: Claims, rewired: Iterable[PeerName]) -> "Graph":
         """Return an updated graph, given the published links and the peers whose links have changed.
 
         Neighbour lists and shortest-path trees that the change does not affect are reused.
@@ -51,7 +51,9 @@ class Graph:
         lost: set[Edge] = set()
         for name in rewired:
             before = set(neighbours.get(name, ()))
-            after = {other for other in claims.get(name, _NO_PEERS) if name in claims.get(other, _NO_PEERS)}
+            after = {
+                other for other in published_links.get(name, _NO_PEERS) if name in published_links.get(other, _NO_PEERS)
+            }
             gained.update((name, other) for other in after - before)
             lost.update((name, other) for other in before - after)
             for other in before ^ after:
@@ -67,10 +69,10 @@ class Graph:
         known = self._component_of.get(name)
         if known is not None:
             return known
-        found = frozenset((name, *self.tree(name)))
-        for member in found:
-            self._component_of[member] = found
-        return found
+        component = frozenset((name, *self.tree(name)))
+        for member in component:
+            self._component_of[member] = component
+        return component
 
     def tree(self, root: PeerName) -> Tree:
         """Return the tree of shortest paths from a root."""
@@ -79,14 +81,14 @@ class Graph:
             tree = self._trees[root] = _search(self.neighbours, root)
         return tree
 
-    def children(self, root: PeerName, here: PeerName) -> list[PeerName]:
-        """Return the neighbours to which `here` forwards the gossip of `root`."""
+    def children(self, root: PeerName, origin: PeerName) -> list[PeerName]:
+        """Return the neighbours to which `origin` forwards the gossip of `root`."""
         tree = self.tree(root)
-        return [other for other in self.neighbours.get(here, ()) if tree.get(other) == here]
+        return [other for other in self.neighbours.get(origin, ()) if tree.get(other) == origin]
 
-    def next_hop(self, here: PeerName, destination: PeerName) -> PeerName | None:
-        """Return the next hop from `here` to `destination`, or None if there is no path."""
-        return self.tree(destination).get(here)
+    def next_hop(self, origin: PeerName, destination: PeerName) -> PeerName | None:
+        """Return the next hop from `origin` to `destination`, or None if there is no path."""
+        return self.tree(destination).get(origin)
 
 
 EMPTY = Graph({})
@@ -141,7 +143,7 @@ def _number(name: PeerName) -> int:
     return int(name.replace(":", ""), 16)
 
 
-class Recent(Generic[K, V]):
+class LruCache(Generic[K, V]):
     """A cache of the most recently used values."""
 
     def __init__(self, size: int) -> None:

@@ -65,20 +65,20 @@ NO_LINKS = LinksRecord()
 NO_FEATURES: Mapping[str, object] = {}
 
 
-def peer_record_of(me: LocalPeer) -> bytes:
+def peer_record_of(local_peer: LocalPeer) -> bytes:
     """Encode this peer's description for the topology channel: nickname, versions, addresses and capabilities."""
     return wire.pack(
         {
-            "nick": me.nickname,
-            "uid": me.uid,
-            "inc": me.incarnation,
-            "port": me.control_port,
-            "min": me.protocol_min,
-            "max": me.protocol_max,
-            "ver": me.version,
-            "addr": list(me.addresses),
-            "trust": list(me.trusted_subnets),
-            "feat": dict(sorted(me.features.items())),
+            "nick": local_peer.nickname,
+            "uid": local_peer.uid,
+            "inc": local_peer.incarnation,
+            "port": local_peer.control_port,
+            "min": local_peer.protocol_min,
+            "max": local_peer.protocol_max,
+            "ver": local_peer.version,
+            "addr": list(local_peer.addresses),
+            "trust": list(local_peer.trusted_subnets),
+            "feat": dict(sorted(local_peer.features.items())),
         }
     )
 
@@ -110,7 +110,7 @@ def withdrawn_peers(changes: Iterable[ChannelChange]) -> set[PeerName]:
     return {change.owner for change in changes if change.key == PEER_KEY and change.value is None}
 
 
-def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:
+def other_addresses(value: bytes | None, local_peer: LocalPeer) -> tuple[str, ...]:
     """Return a clone's addresses from `value`, a received peer description that is signed with this peer's key.
 
     This host's own addresses are omitted, so the description of a previous process on this host normally yields none.
@@ -119,14 +119,14 @@ def other_addresses(value: bytes | None, me: LocalPeer) -> tuple[str, ...]:
         record = None if value is None else decode_peer(value)
     except WireError:
         return ()
-    if record is None or record.uid == me.uid:
+    if record is None or record.uid == local_peer.uid:
         return ()
-    found = (
+    keys = (
         gossiped_key(join_host_port(address, record.control_port))
         for address in record.addresses
-        if address not in me.addresses
+        if address not in local_peer.addresses
     )
-    return tuple(key for key in found if key is not None)
+    return tuple(key for key in keys if key is not None)
 
 
 def encode_links(links: tuple[LinkRecord, ...]) -> bytes:
@@ -137,7 +137,7 @@ def encode_links(links: tuple[LinkRecord, ...]) -> bytes:
     """
     kept = links[: limits.MAX_LINKS]
     value = _pack_links(kept)
-    return value if len(value) <= limits.MAX_VALUE_BYTES else _pack_links([each._replace(address="") for each in kept])
+    return value if len(value) <= limits.MAX_VALUE_BYTES else _pack_links([link._replace(address="") for link in kept])
 
 
 def _pack_links(links: Sequence[LinkRecord]) -> bytes:
@@ -147,8 +147,8 @@ def _pack_links(links: Sequence[LinkRecord]) -> bytes:
 def decode_links(owner: PeerName, value: bytes) -> LinksRecord:
     """Decode the links of a peer; raise `WireError` if they are invalid."""
     links = []
-    for item in wire.expect_list(wire.unpack(value), "links", most=limits.MAX_LINKS):
-        fields = wire.expect_list(item, "link")
+    for encoded in wire.expect_list(wire.unpack(value), "links", max_len=limits.MAX_LINKS):
+        fields = wire.expect_list(encoded, "link")
         if len(fields) < 4:
             raise WireError("invalid link in a topology update: fewer than 4 fields")
         name = peer_name_from_bytes(wire.expect_bytes(fields[0], "peer name", size=PEER_NAME_BYTES))
@@ -196,6 +196,6 @@ class Topology:
         return before.fingerprint != record.fingerprint
 
 
-def _texts(value: object, what: str) -> tuple[str, ...]:
-    items = wire.expect_list(value, what, most=limits.MAX_ADDRESSES)
-    return tuple(wire.expect_str(item, what) for item in items)
+def _texts(value: object, subject: str) -> tuple[str, ...]:
+    items = wire.expect_list(value, subject, max_len=limits.MAX_ADDRESSES)
+    return tuple(wire.expect_str(encoded, subject) for encoded in items)

@@ -7,11 +7,11 @@ from collections import Counter
 from dataclasses import replace
 
 from weave.mesh import limits
-from weave.mesh.connections import Connection, Connections
+from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.effects import Deliver, Effect
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.messages import Unicast
-from weave.mesh.routing.network import Network
+from weave.mesh.routing.network import MeshNetwork
 from weave.names import PeerName
 
 
@@ -20,21 +20,21 @@ class UnicastRouter:
 
     def __init__(
         self,
-        me: PeerName,
-        network: Network,
+        local_peer: PeerName,
+        network: MeshNetwork,
         connections: Connections,
         sender: GossipSender,
         effects: list[Effect],
         refused: Counter[str],
     ) -> None:
-        self._me = me
+        self._local_peer = local_peer
         self._network = network
         self._connections = connections
         self._sender = sender
         self._effects = effects
         self._refused = refused
 
-    def receive(self, connection: Connection, message: Unicast) -> None:
+    def receive(self, connection: MeshConnection, message: Unicast) -> None:
         """Deliver or relay a received unicast message."""
         if message.hops == 0 and message.source != connection.peer:
             self._refused["unicast under another's name"] += 1
@@ -45,7 +45,7 @@ class UnicastRouter:
 
     def route(self, message: Unicast) -> None:
         """Deliver a message to this peer, or send it to the next hop."""
-        if message.destination == self._me:
+        if message.destination == self._local_peer:
             self._effects.append(Deliver(message.source, message.kind, message.payload))
             return
         connection = self._next_hop(message.destination)
@@ -54,9 +54,9 @@ class UnicastRouter:
         elif not self._sender.relay(connection, message):
             self._refused["unicast over a congested link"] += 1
 
-    def _next_hop(self, destination: PeerName) -> Connection | None:
+    def _next_hop(self, destination: PeerName) -> MeshConnection | None:
         chosen = self._connections.chosen
         if destination in chosen:
             return chosen[destination]
-        hop = self._network.graph.next_hop(self._me, destination)
+        hop = self._network.graph.next_hop(self._local_peer, destination)
         return None if hop is None else chosen.get(hop)

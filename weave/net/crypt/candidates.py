@@ -89,12 +89,12 @@ def read_features(features: Mapping[str, object]) -> TunnelSupport:
     """Decode the tunnel capabilities that a peer gossiped; raise `WireError` if they are invalid."""
     if "pp" not in features:
         return TunnelSupport()
-    key = expect_bytes(features.get("wg", b""), "a WireGuard key", most=KEY_BYTES)
+    key = expect_bytes(features.get("wg", b""), "a WireGuard key", max_len=KEY_BYTES)
     if len(key) not in (0, KEY_BYTES):
         raise WireError(f"invalid WireGuard key: {len(key)} bytes, expected {KEY_BYTES}")
     families = [
         expect_int(family, "a family", 4, 6)
-        for family in expect_list(features.get("esp", []), "families of ESP", most=2)
+        for family in expect_list(features.get("esp", []), "families of ESP", max_len=2)
     ]
     return TunnelSupport(
         key,

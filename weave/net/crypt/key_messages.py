@@ -145,8 +145,8 @@ def unpack_parameters(data: bytes) -> ExchangeParameters:
         pair,
         expect_int(body.get("i"), "an incarnation", high=MAX_SPI),
         expect_int(body.get("n"), "a number", high=MAX_NUMBER),
-        expect_bytes(body.get("cur"), "an epoch", most=ID_BYTES),
-        expect_str(body.get("why"), "a reason", most=MAX_REASON_CHARACTERS),
+        expect_bytes(body.get("cur"), "an epoch", max_len=ID_BYTES),
+        expect_str(body.get("why"), "a reason", max_len=MAX_REASON_CHARACTERS),
     )
 
 

@@ -41,7 +41,7 @@ class LearnedAddress(NamedTuple):
     expires_at: float
 
 
-class Learned(NamedTuple):
+class LearnResult(NamedTuple):
     """The effects of one DNS reply."""
 
     records: list[LearnedAddress]
@@ -90,7 +90,8 @@ class ResolvedAddresses:
         """Set the patterns of the policies. A new pattern gets the addresses of all cached names that it matches."""
         if peers == self._peers:
             return
-        self._peers, self._shared = peers, {}
+        self._peers = peers
+        self._shared = {}
         for patterns in sorted(peers):
             listed = frozenset(patterns)
             for pattern in patterns:
@@ -98,11 +99,11 @@ class ResolvedAddresses:
         self._globs = tuple(filter(is_glob, self._shared))
         self._reindex()
 
-    def learn(self, resolution: Resolution, now: float) -> Learned:
+    def learn(self, resolution: Resolution, now: float) -> LearnResult:
         """Cache the addresses in a DNS reply, if a pattern matches the queried name."""
         expires_at = now + self._lifetime_s(resolution.ttl_s)
         matching = self._matching(resolution.name)
-        learned = Learned([], [])
+        learned = LearnResult([], [])
         for address in resolution.addresses:
             patterns = [pattern for pattern in matching if self._has_capacity(pattern, address)]
             self.refused += len(matching) - len(patterns)

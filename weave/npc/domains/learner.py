@@ -27,9 +27,9 @@ from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import GENERIC
 from weave.nft.hooks import NAME_REPLIES, RESENT
 from weave.npc.domains.addresses import Patterns, ResolvedAddresses, domain_peers
-from weave.npc.domains.journal import Journal, uptime
+from weave.npc.domains.journal import AddressJournal, uptime
 from weave.npc.domains.message import read_resolution
-from weave.npc.domains.packets import UDP, ParsedPacket, read_packet, ready
+from weave.npc.domains.packets import UDP, ParsedPacket, for_reinjection, read_packet
 from weave.npc.domains.streams import Streams
 from weave.npc.kernel.enforcer import Enforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, listening, logged_packets
@@ -49,7 +49,8 @@ RENEW_INTERVAL_S = 0.5
 EXPIRY_INTERVAL_S = 30.0
 RETRY_S = 5.0
 GET_CONNECTIONS = 1 << 8 | 1
-TUPLE_REPLY, TUPLE_IP = 2, 1
+TUPLE_REPLY = 2
+TUPLE_IP = 1
 SOURCE_AT = {AF_INET: 1, AF_INET6: 3}
 SAFE_MTU = 1280
 """The minimum MTU of an IPv6 link."""
@@ -89,7 +90,7 @@ class PacketSender:
         mtu = self._mtu() if len(packet.data) > SAFE_MTU else SAFE_MTU
         destination = socket.inet_ntop(FAMILIES[packet.version], packet.destination)
         try:
-            for data in ready(packet, mtu):
+            for data in for_reinjection(packet, mtu):
                 self._sockets[packet.version].sendto(data, (destination, 0))
         except OSError as exc:
             log.debug("cannot forward a DNS reply", extra=fields(to=destination, reason=exc))
@@ -117,12 +118,12 @@ class NameLearner:
     """Intercepts DNS replies, learns the addresses in them, and then forwards the replies."""
 
     enforcer: Enforcer
-    changed: Callable[[], None]
+    on_changed: Callable[[], None]
     """Called when the addresses for the next ruleset have changed."""
-    prepared: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
+    wait_for_proxy: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
     """Waits until the HTTP proxy is also ready for the new addresses."""
     addresses: ResolvedAddresses
-    journal: Journal
+    journal: AddressJournal
     problem: str = ""
     """The reason why learning fails; empty while it works."""
     lost: int = 0
@@ -184,9 +185,10 @@ class NameLearner:
 
     async def _run(self) -> None:
         bridge = self.enforcer.options.bridge
-        with listening(NAME_REPLIES, COPIED_BYTES, at_once=True) as replies, PacketSender(bridge) as out:
+        with listening(NAME_REPLIES, COPIED_BYTES, is_unbatched=True) as replies, PacketSender(bridge) as out:
             set_buffer_size(replies, socket.SO_RCVBUF, BUFFER_BYTES)
-            self.enforcer.is_learning, self.problem = True, ""
+            self.enforcer.is_learning = True
+            self.problem = ""
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._renew)
                 nursery.start_soon(self._expire)
@@ -202,7 +204,7 @@ class NameLearner:
                 self.enforcer.kernel.renew_diversion()
             if self._is_changed:
                 self._is_changed = False
-                self.changed()
+                self.on_changed()
             await trio.sleep(RENEW_INTERVAL_S)
 
     async def _expire(self) -> None:
@@ -210,7 +212,7 @@ class NameLearner:
         while True:
             await trio.sleep(EXPIRY_INTERVAL_S)
             if await self._forget_expired():
-                self.changed()
+                self.on_changed()
                 self.journal.rewrite()
             elif self.journal.error:
                 self.journal.rewrite()
@@ -235,7 +237,7 @@ class NameLearner:
         packets = (read_packet(packet) for _, packet in logged_packets(data))
         return [packet for packet in packets if packet is not None]
 
-    def _forward(self, packet: ParsedPacket, out: PacketSender, nursery: trio.Nursery) -> None:
+    def _forward(self, packet: ParsedPacket, sender: PacketSender, nursery: trio.Nursery) -> None:
         """Forward a DNS reply after its addresses are in the nftables sets, preserving the order of replies."""
         messages = [packet.payload] if packet.protocol == UDP else self._streams.feed(packet)
         fresh: list[tuple[str, IPAddress]] = []
@@ -245,23 +247,23 @@ class NameLearner:
             fresh += learned.allowed
         self._is_changed = self._is_changed or bool(fresh)
         if (not fresh and not self._waiting) or self._waiting >= MAX_WAITING:
-            out.send(packet)
+            sender.send(packet)
             return
         self._waiting += 1
-        nursery.start_soon(self._admit, fresh, packet, out)
+        nursery.start_soon(self._admit, fresh, packet, sender)
 
-    async def _admit(self, fresh: Sequence[tuple[str, IPAddress]], packet: ParsedPacket, out: PacketSender) -> None:
+    async def _admit(self, fresh: Sequence[tuple[str, IPAddress]], packet: ParsedPacket, sender: PacketSender) -> None:
         """Add the new addresses to the nftables sets, then forward the DNS reply."""
         try:
             with trio.move_on_after(MAX_DELAY_S):
                 await self.enforcer.add_addresses(fresh)
-                await self.prepared(fresh)
+                await self.wait_for_proxy(fresh)
         except EnvironmentFailure as exc:
             log.warning(
                 "cannot add a domain name's resolved IPs to the nftables sets; reloading the policy rules",
                 extra=fields(reason=exc),
             )
-            self.changed()
+            self.on_changed()
         finally:
             self._waiting -= 1
-        out.send(packet)
+        sender.send(packet)

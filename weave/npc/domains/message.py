@@ -11,15 +11,20 @@ from typing import NamedTuple
 
 from weave.addresses import IPAddress
 
-A, CNAME, AAAA = 1, 5, 28
+A = 1
+CNAME = 5
+AAAA = 28
 ADDRESS_TYPES: dict[int, tuple[int, Callable[[bytes], IPAddress]]] = {A: (4, IPv4Address), AAAA: (16, IPv6Address)}
 MAX_RECORDS = 4096
 MAX_ALIASES = 16
 """The longest chain of CNAMEs that is followed."""
-_REPLY, _RCODE = 0x8000, 0x000F
+_REPLY = 0x8000
+_RCODE = 0x000F
 _HEADER = Struct(">HHHHHH")
 _RECORD = Struct(">HHIH")
-_POINTER, _LONGEST_LABEL, _MAX_JUMPS = 0xC0, 63, 32
+_POINTER = 0xC0
+_LONGEST_LABEL = 63
+_MAX_JUMPS = 32
 
 
 class Resolution(NamedTuple):
@@ -45,39 +50,39 @@ def read_resolution(message: bytes) -> Resolution | None:
         if not flags & _REPLY or flags & _RCODE or qdcount != 1 or not 0 < answers <= MAX_RECORDS:
             return None
         name, at = _read_name(message, _HEADER.size)
-        found = _read_answers(message, at + 4, answers)
+        parsed = _read_answers(message, at + 4, answers)
     except (IndexError, ValueError, struct_error):
         return None
-    addresses = _follow(found, name)
-    return Resolution(name, tuple(addresses), min(found.ttls_s)) if addresses else None
+    addresses = _follow(parsed, name)
+    return Resolution(name, tuple(addresses), min(parsed.ttls_s)) if addresses else None
 
 
-def _read_answers(message: bytes, at: int, count: int) -> _Answers:
-    found = _Answers({}, {}, [])
+def _read_answers(message: bytes, offset: int, count: int) -> _Answers:
+    parsed = _Answers({}, {}, [])
     for _ in range(count):
-        owner, at = _read_name(message, at)
-        kind, _, ttl_s, length = _RECORD.unpack_from(message, at)
-        at += _RECORD.size
+        owner, offset = _read_name(message, offset)
+        kind, _, ttl_s, length = _RECORD.unpack_from(message, offset)
+        offset += _RECORD.size
         if kind in ADDRESS_TYPES:
             size, make = ADDRESS_TYPES[kind]
-            address = make(message[at : at + size])
+            address = make(message[offset : offset + size])
             if length == size and _is_grantable(address):
-                found.addresses.setdefault(owner, []).append(address)
+                parsed.addresses.setdefault(owner, []).append(address)
         elif kind == CNAME:
-            found.aliases[owner] = _read_name(message, at)[0]
-        found.ttls_s.append(ttl_s)
-        at += length
-    return found
+            parsed.aliases[owner] = _read_name(message, offset)[0]
+        parsed.ttls_s.append(ttl_s)
+        offset += length
+    return parsed
 
 
-def _follow(found: _Answers, name: str) -> list[IPAddress]:
+def _follow(answers: _Answers, name: str) -> list[IPAddress]:
     """Return the addresses in a DNS reply for a name, following its CNAME chain. Ignore all other records."""
     addresses: list[IPAddress] = []
     for _ in range(MAX_ALIASES):
-        addresses += found.addresses.get(name, ())
-        if name not in found.aliases:
+        addresses += answers.addresses.get(name, ())
+        if name not in answers.aliases:
             break
-        name = found.aliases[name]
+        name = answers.aliases[name]
     return addresses
 
 
@@ -86,21 +91,21 @@ def _is_grantable(address: IPAddress) -> bool:
     return not (address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified)
 
 
-def _read_name(message: bytes, at: int) -> tuple[str, int]:
+def _read_name(message: bytes, offset: int) -> tuple[str, int]:
     """Parse a name; return it in lower case, and the offset after it."""
     labels: list[bytes] = []
     end = -1
     for _ in range(128 + _MAX_JUMPS):
-        length = message[at]
+        length = message[offset]
         if length & _POINTER == _POINTER:
-            end = at + 2 if end < 0 else end
-            at = (length & ~_POINTER) << 8 | message[at + 1]
+            end = offset + 2 if end < 0 else end
+            offset = (length & ~_POINTER) << 8 | message[offset + 1]
             continue
         if length > _LONGEST_LABEL:
             raise ValueError("unknown label type")
-        at += 1
+        offset += 1
         if not length:
-            return b".".join(labels).decode("latin-1").lower(), at if end < 0 else end
-        labels.append(message[at : at + length])
-        at += length
+            return b".".join(labels).decode("latin-1").lower(), offset if end < 0 else end
+        labels.append(message[offset : offset + length])
+        offset += length
     raise ValueError("unterminated name")

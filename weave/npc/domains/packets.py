@@ -10,12 +10,17 @@ from typing import NamedTuple
 
 from weave.system.checksum import MOST, checksum
 
-TCP, UDP = 6, 17
-IPV6_HEADER, UDP_HEADER = 40, 8
+TCP = 6
+UDP = 17
+IPV6_HEADER = 40
+UDP_HEADER = 8
 _PORTS = Struct(">HH")
-_SHORT, _LONG = Struct(">H"), Struct(">I")
+_SHORT = Struct(">H")
+_LONG = Struct(">I")
 _CHECKSUM_AT = {TCP: 16, UDP: 6}
-_FIN, _SYN, _PSH = 0x01, 0x02, 0x08
+_FIN = 0x01
+_SYN = 0x02
+_PSH = 0x08
 _TRUNCATED = 0x02
 DNS_HEADER = 12
 
@@ -26,8 +31,8 @@ class ParsedPacket(NamedTuple):
     data: bytes
     version: int
     protocol: int
-    transport_at: int
-    payload_at: int
+    transport_offset: int
+    payload_offset: int
 
     @property
     def addresses(self) -> bytes:
@@ -42,23 +47,23 @@ class ParsedPacket(NamedTuple):
     @property
     def payload(self) -> bytes:
         """Return the payload of TCP or UDP."""
-        return self.data[self.payload_at :]
+        return self.data[self.payload_offset :]
 
     @property
     def stream(self) -> bytes:
         """Return the identifier of the TCP connection."""
-        return self.addresses + self.data[self.transport_at : self.transport_at + _PORTS.size]
+        return self.addresses + self.data[self.transport_offset : self.transport_offset + _PORTS.size]
 
     @property
     def sequence(self) -> int:
         """Return the TCP sequence number of the first byte of the payload."""
-        number: int = _LONG.unpack_from(self.data, self.transport_at + 4)[0]
-        return number + self.is_opening & 0xFFFFFFFF
+        number: int = _LONG.unpack_from(self.data, self.transport_offset + 4)[0]
+        return number + self.is_syn & 0xFFFFFFFF
 
     @property
-    def is_opening(self) -> bool:
+    def is_syn(self) -> bool:
         """Return whether the packet has the TCP SYN flag."""
-        return bool(self.data[self.transport_at + 13] & _SYN)
+        return bool(self.data[self.transport_offset + 13] & _SYN)
 
 
 def read_packet(data: bytes) -> ParsedPacket | None:
@@ -76,7 +81,7 @@ def read_packet(data: bytes) -> ParsedPacket | None:
         return None
 
 
-def ready(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
+def for_reinjection(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
     """Yield a diverted DNS reply ready for reinjection, with valid checksums.
 
     If the packet exceeds the MTU, a TCP packet is split into segments, and a UDP reply is truncated.
@@ -100,7 +105,7 @@ def _truncated(packet: ParsedPacket) -> bytes:
 
 
 def _segments(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
-    room = mtu - packet.payload_at
+    room = mtu - packet.payload_offset
     for start in range(0, len(packet.payload), room):
         part = packet.payload[start : start + room]
         yield _resized(packet, part, start, is_last=start + room >= len(packet.payload))
@@ -108,8 +113,8 @@ def _segments(packet: ParsedPacket, mtu: int) -> Iterator[bytes]:
 
 def _resized(packet: ParsedPacket, payload: bytes, offset: int, *, is_last: bool) -> bytes:
     """Return a copy of the packet with a new payload. For TCP, `offset` is added to the sequence number."""
-    data = bytearray(packet.data[: packet.payload_at] + payload)
-    at = packet.transport_at
+    data = bytearray(packet.data[: packet.payload_offset] + payload)
+    at = packet.transport_offset
     if packet.version == 4:
         _SHORT.pack_into(data, 2, len(data))
     else:
@@ -125,7 +130,8 @@ def _resized(packet: ParsedPacket, payload: bytes, offset: int, *, is_last: bool
 
 
 def _with_checksum(packet: ParsedPacket, data: bytearray) -> bytes:
-    at, place = packet.transport_at, packet.transport_at + _CHECKSUM_AT[packet.protocol]
+    at = packet.transport_offset
+    place = packet.transport_offset + _CHECKSUM_AT[packet.protocol]
     data[place : place + 2] = b"\0\0"
     length = len(data) - at
     covered = packet.addresses + _LONG.pack(packet.protocol) + _LONG.pack(length) + data[at:] + bytes(length % 2)

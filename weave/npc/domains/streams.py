@@ -13,10 +13,10 @@ LENGTH_BYTES = 2
 
 @dataclass(slots=True)
 class _Stream:
-    expected: int
+    next_sequence: int
     """The sequence number of the next byte."""
     buffer: bytearray = field(default_factory=bytearray)
-    early: dict[int, bytes] = field(default_factory=dict)
+    out_of_order: dict[int, bytes] = field(default_factory=dict)
     """Out-of-order segments, by sequence number."""
 
 
@@ -29,18 +29,18 @@ class Streams:
     def feed(self, packet: ParsedPacket) -> Iterator[bytes]:
         """Add a TCP segment to its stream, and yield the DNS messages that are now complete."""
         stream = self._streams.get(packet.stream)
-        if stream is None or packet.is_opening:
+        if stream is None or packet.is_syn:
             self._streams.pop(packet.stream, None)
             if len(self._streams) >= MAX_STREAMS:
                 del self._streams[next(iter(self._streams))]
             stream = self._streams[packet.stream] = _Stream(packet.sequence)
         payload = packet.payload
-        if payload and len(stream.early) < MAX_EARLY_SEGMENTS:
-            stream.early[packet.sequence] = payload
-        while stream.expected in stream.early:
-            part = stream.early.pop(stream.expected)
+        if payload and len(stream.out_of_order) < MAX_EARLY_SEGMENTS:
+            stream.out_of_order[packet.sequence] = payload
+        while stream.next_sequence in stream.out_of_order:
+            part = stream.out_of_order.pop(stream.next_sequence)
             stream.buffer += part
-            stream.expected = stream.expected + len(part) & 0xFFFFFFFF
+            stream.next_sequence = stream.next_sequence + len(part) & 0xFFFFFFFF
         yield from _messages(stream.buffer)
 
 

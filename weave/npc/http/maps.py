@@ -68,13 +68,13 @@ def maps_of(plan: RequestPlan, generation: int, previous_ids: Sequence[str] = ()
         *((f"{address}:{port}", requests) for (address, port), requests in plan.servers.items()),
         *((f"{address}>{port}", requests) for (address, port), requests in plan.senders.items()),
     ):
-        identity = (server.policies, tuple(server.opened.items()))
+        identity = (server.policies, tuple(server.allowed.items()))
         if identity not in numbers:
             numbers[identity] = f"{len(numbers)}g{generation}"
             rules += _rules(numbers[identity], server, generation)
         has_headers = any(
             isinstance(pattern, RequestPattern) and pattern.headers
-            for opened in server.opened.values()
+            for opened in server.allowed.values()
             for _, pattern in opened or ()
         )
         servers.append((name, f"{numbers[identity]}|{'headers' if has_headers else ''}|{_printable(server.policies)}"))
@@ -90,7 +90,7 @@ def maps_of(plan: RequestPlan, generation: int, previous_ids: Sequence[str] = ()
 def _rules(number: str, server: PortRequests, generation: int) -> Iterator[str]:
     """Merge one server's HTTP rules into a few regular expressions, because haproxy evaluates them sequentially."""
     clients: dict[ContentPattern | None, list[int]] = {}
-    for client, opened in server.opened.items():
+    for client, opened in server.allowed.items():
         for pattern in {None: None} if opened is None else dict.fromkeys(pattern for _, pattern in opened):
             clients.setdefault(pattern, []).append(client)
     rules = sorted(

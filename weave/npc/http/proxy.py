@@ -216,7 +216,7 @@ class HttpProxy:
             self._failure = str(exc)
             self._scope.cancel()
             return None
-        servers = {f"{address} . {port}": requests.free for (address, port), requests in plan.servers.items()}
+        servers = {f"{address} . {port}": requests.unfiltered for (address, port), requests in plan.servers.items()}
         clients = {f"{address} . {port}": requests.proxied for (address, port), requests in plan.senders.items()}
         return Steering(
             self._mac,

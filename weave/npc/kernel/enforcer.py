@@ -19,7 +19,7 @@ from weave.logs import fields
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
 from weave.nft.runner import remove, table_schema
 from weave.npc.kernel import nft
-from weave.npc.kernel.netlink import Kernel, NftWatch, States
+from weave.npc.kernel.netlink import NftWatch, PolicyNetlink, States
 from weave.npc.ruleset.blocks import text_of
 from weave.npc.ruleset.changes import RulesetChange, SetElement, difference
 from weave.npc.ruleset.model import ADDRESS, PolicyRuleset
@@ -43,7 +43,7 @@ class EnforcerOptions:
     """The ruleset's fixed settings: the bridge name, the prefix of its port names, and whether multicast is allowed."""
 
     bridge: str = "weave"
-    ports: str = "vethwe"
+    port_prefix: str = "vethwe"
     """The name prefix of the containers' bridge ports."""
     multicast: bool = True
 
@@ -64,7 +64,7 @@ class Enforcer:
     """Manages the tables `weave-npc` of this network namespace."""
 
     options: EnforcerOptions
-    kernel: Kernel
+    kernel: PolicyNetlink
     counts: ChangeCounts = field(default_factory=ChangeCounts)
     loaded: PolicyRuleset | None = None
     """The ruleset in the kernel; None if unknown."""
@@ -94,7 +94,7 @@ class Enforcer:
         async with self._lock:
             await self._reconcile(ruleset)
 
-    async def add_addresses(self, found: Iterable[tuple[str, IPAddress]]) -> None:
+    async def add_addresses(self, resolved: Iterable[tuple[str, IPAddress]]) -> None:
         """Add newly resolved addresses of domain names to the nftables sets; return once the kernel has them.
 
         This method first waits for any ruleset update in progress, because that update may replace the sets.
@@ -104,7 +104,7 @@ class Enforcer:
                 return
             elements = tuple(
                 SetElement(POLICY, name, ADDRESS[address.version], text_of(address))
-                for domain, address in found
+                for domain, address in resolved
                 for name in self.loaded.domain_sets.get((domain, address.version), ())
             )
             if elements:
@@ -136,7 +136,8 @@ class Enforcer:
     async def _restore(self) -> None:
         async with self._lock:
             prepare_bridge()
-            is_modified, self._is_modified = self._is_modified, False
+            is_modified = self._is_modified
+            self._is_modified = False
             if self._desired is None or (not is_modified and self.is_intact()):
                 return
             log.warning("another process changed the policy tables in nftables; reloading them")
@@ -152,7 +153,7 @@ class Enforcer:
                     full_text(
                         ruleset,
                         bridge=self.options.bridge,
-                        ports=self.options.ports,
+                        port_prefix=self.options.port_prefix,
                         multicast=self.options.multicast,
                         is_learning=self.is_learning,
                     )
@@ -172,7 +173,8 @@ class Enforcer:
 
     async def _change(self, old: PolicyRuleset, new: PolicyRuleset) -> bool:
         """Update the kernel's ruleset incrementally; return False if the kernel's state was not as expected."""
-        change, steering = difference(old, new), _steering_text(old, new)
+        change = difference(old, new)
+        steering = _steering_text(old, new)
         if change.empty and not steering:
             return True
         try:

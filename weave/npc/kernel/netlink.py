@@ -32,7 +32,7 @@ NOTICES_BYTES = 1 << 22
 States = tuple[TableState | None, TableState | None]
 
 
-class Kernel:
+class PolicyNetlink:
     """Changes nftables set elements through a netlink socket."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Kernel:
 
     def renew_diversion(self) -> None:
         """Refresh the expiring set elements that make the kernel divert DNS replies to the controller."""
-        there = [_delaying(protocol) for protocol in (IPPROTO_TCP, IPPROTO_UDP)]
+        there = [_diversion_element(protocol) for protocol in (IPPROTO_TCP, IPPROTO_UDP)]
         for removed in (there, []):  # older kernels refuse to remove expired elements
             try:
                 self._netlink.transact(_replace(removed, there), "divert DNS replies to weave-npc")
@@ -119,7 +119,8 @@ class NftWatch:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot receive nftables notifications: {exc.strerror}") from exc
             if received is None or any(
-                item.port not in own_ports and nftables.changed_table(item) == POLICY.name for item in received
+                notification.port not in own_ports and nftables.changed_table(notification) == POLICY.name
+                for notification in received
             ):
                 return
 
@@ -166,7 +167,7 @@ def _set_head(table: TableName, name: str) -> bytes:
     )
 
 
-def _delaying(protocol: int) -> bytes:
+def _diversion_element(protocol: int) -> bytes:
     """Return the set element, with its timeout, that diverts the DNS replies of one protocol."""
     return nested(
         nftables.NFTA_LIST_ELEM,

@@ -24,9 +24,14 @@ from weave.npc.ruleset.nft_text import REPORT_BYTES
 
 ULOG_PACKET = 4 << 8
 ULOG_CONFIG = 4 << 8 | 1
-CFG_CMD, CFG_MODE, CFG_TIMEOUT, CFG_THRESHOLD = 1, 2, 4, 5
-BIND, COPY_PACKET = 1, 2
-PAYLOAD, PREFIX = 9, 10
+CFG_CMD = 1
+CFG_MODE = 2
+CFG_TIMEOUT = 4
+CFG_THRESHOLD = 5
+BIND = 1
+COPY_PACKET = 2
+PAYLOAD = 9
+PREFIX = 10
 FLUSH_CENTISECONDS = 10
 RECEIVE_BYTES = 1 << 17
 TRANSPORTS = {1: "ICMP", 6: "TCP", 17: "UDP", 58: "ICMPv6", 132: "SCTP"}
@@ -51,13 +56,17 @@ class DeniedPacket:
 
 @contextmanager
 def listening(
-    group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *, at_once: bool = False
+    group: int = POLICY_REPORTS, copied_bytes: int = REPORT_BYTES, *, is_unbatched: bool = False
 ) -> Iterator[socket.socket]:
     """Provide a socket that receives the packets of an NFLOG group; raise `EnvironmentFailure` if this fails.
 
-    With `at_once`, the kernel delivers each packet immediately instead of in batches.
+    With `is_unbatched`, the kernel delivers each packet immediately instead of in batches.
     """
-    wait = attribute(CFG_THRESHOLD, _U32.pack(1)) if at_once else attribute(CFG_TIMEOUT, _U32.pack(FLUSH_CENTISECONDS))
+    wait = (
+        attribute(CFG_THRESHOLD, _U32.pack(1))
+        if is_unbatched
+        else attribute(CFG_TIMEOUT, _U32.pack(FLUSH_CENTISECONDS))
+    )
     try:
         opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_NETFILTER)
     except OSError as exc:
@@ -73,11 +82,15 @@ def listening(
         yield opened
 
 
-def _configure(opened: socket.socket, group: int, part: bytes, number: int) -> None:
+def _configure(nflog_socket: socket.socket, group: int, part: bytes, number: int) -> None:
     try:
-        opened.send(frame(Message(ULOG_CONFIG, NLM_F_REQUEST | NLM_F_ACK, GENERIC.pack(0, 0, group) + part), number))
+        nflog_socket.send(
+            frame(Message(ULOG_CONFIG, NLM_F_REQUEST | NLM_F_ACK, GENERIC.pack(0, 0, group) + part), number)
+        )
         codes = [
-            read_error(notice)[0] for notice in split_datagram(opened.recv(RECEIVE_BYTES)) if notice.kind == NLMSG_ERROR
+            read_error(notice)[0]
+            for notice in split_datagram(nflog_socket.recv(RECEIVE_BYTES))
+            if notice.kind == NLMSG_ERROR
         ]
     except OSError as exc:
         raise EnvironmentFailure(f"cannot subscribe to NFLOG: {exc.strerror or exc}") from exc
@@ -88,11 +101,11 @@ def _configure(opened: socket.socket, group: int, part: bytes, number: int) -> N
         )
 
 
-async def receive(opened: socket.socket) -> list[DeniedPacket]:
+async def receive(nflog_socket: socket.socket) -> list[DeniedPacket]:
     """Wait for logged packets, skipping invalid ones."""
-    await trio.lowlevel.wait_readable(opened)
+    await trio.lowlevel.wait_readable(nflog_socket)
     try:
-        data = opened.recv(RECEIVE_BYTES)
+        data = nflog_socket.recv(RECEIVE_BYTES)
     except (BlockingIOError, OSError):
         return []  # reports were lost; the counters are still correct
     return read_reports(data)
@@ -119,11 +132,15 @@ def _read_packet(tag: str, packet: bytes) -> DeniedPacket | None:
     """Parse the headers of an IP packet; None if they are invalid. IPv6 extension headers are not supported."""
     version = packet[0] >> 4 if packet else 0
     if version == 4 and len(packet) >= 20:
-        start, protocol = (packet[0] & 15) * 4, packet[9]
-        source, destination = packet[12:16], packet[16:20]
+        start = (packet[0] & 15) * 4
+        protocol = packet[9]
+        source = packet[12:16]
+        destination = packet[16:20]
     elif version == 6 and len(packet) >= 40:
-        start, protocol = 40, packet[6]
-        source, destination = packet[8:24], packet[24:40]
+        start = 40
+        protocol = packet[6]
+        source = packet[8:24]
+        destination = packet[24:40]
     else:
         return None
     ports = (0, 0)

@@ -17,23 +17,23 @@ def ranges_of(peer: BlockPeer) -> tuple[str, ...]:
     """Return the sorted IP ranges that remain after subtracting a CIDR block's exceptions; possibly empty."""
     at = int(peer.block.network_address)
     end = int(peer.block.broadcast_address)
-    found: list[tuple[int, int]] = []
+    ranges: list[tuple[int, int]] = []
     for hole in sorted(
         (int(net.network_address), int(net.broadcast_address))
         for net in peer.excepts
         if net.version == peer.block.version
     ):
         if hole[0] > at:
-            found.append((at, min(hole[0] - 1, end)))
+            ranges.append((at, min(hole[0] - 1, end)))
         at = max(at, hole[1] + 1)
         if at > end:
             break
     if at <= end:
-        found.append((at, end))
+        ranges.append((at, end))
     version = peer.block.version
     return tuple(
         range_text(text_of(address_at(version, first)), text_of(address_at(version, last)))
-        for first, last in found
+        for first, last in ranges
         if first <= last
     )
 

@@ -51,9 +51,9 @@ from weave.npc.ruleset.model import (
     Log,
     Match,
     NftRule,
-    NftSet,
     NotInSet,
     PolicyChain,
+    PolicySet,
     Proxied,
     Return,
     RuleAction,
@@ -61,7 +61,7 @@ from weave.npc.ruleset.model import (
     Side,
     Steerable,
     ToItself,
-    ToNamed,
+    ToNamedPort,
     ToPorts,
     ToPortSet,
     digest,
@@ -76,22 +76,24 @@ NODE_OBJECTS = NodeAddresses(EVERYTHING, has_mesh_addresses=False)
 
 
 @dataclass(frozen=True, slots=True)
-class Compiled:
+class CompiledChain:
     """A compiled nftables chain, with the sets and the other chains that it refers to."""
 
     name: str
     chain: PolicyChain
     dynamic: dict[str, tuple[SetType, int, SetContents]] = field(default_factory=dict)
     """The sets whose elements depend on the cluster, with their type and family."""
-    constant: dict[str, NftSet] = field(default_factory=dict)
+    constant: dict[str, PolicySet] = field(default_factory=dict)
     """The sets whose elements never change."""
-    denying: dict[str, tuple[PolicyChain, DenialReason]] = field(default_factory=dict)
+    deny_chains: dict[str, tuple[PolicyChain, DenialReason]] = field(default_factory=dict)
     """The target chains that deny packets, by their tags."""
 
 
-def compile_policy(policy: NetworkPolicy, direction: Direction, family: int, identity: ClusterIdentity) -> Compiled:
+def compile_policy(
+    policy: NetworkPolicy, direction: Direction, family: int, identity: ClusterIdentity
+) -> CompiledChain:
     """Return the chain that accepts the packets that a policy allows."""
-    writer = _Writer(direction, family, identity)
+    writer = _ChainWriter(direction, family, identity)
     for rule in (policy.egress if direction is Direction.EGRESS else policy.ingress) or ():
         is_proxied = rule.requests is not None and direction is Direction.EGRESS
         for more in writer.proxy_conditions(rule.peers) if is_proxied else [MATCH_ALL]:
@@ -101,9 +103,9 @@ def compile_policy(policy: NetworkPolicy, direction: Direction, family: int, ide
 
 def compile_tier(
     policies: Sequence[ClusterPolicy], direction: Direction, family: int, identity: ClusterIdentity
-) -> Compiled:
+) -> CompiledChain:
     """Compile the cluster policies of one tier to a chain. `policies` must be in evaluation order."""
-    writer = _Writer(direction, family, identity)
+    writer = _ChainWriter(direction, family, identity)
     for policy in policies:
         for rule in policy.egress if direction is Direction.EGRESS else policy.ingress:
             policy_names = f"{policy.tier.value} {policy.name}" + (f" rule {rule.name}" if rule.name else "")
@@ -113,7 +115,9 @@ def compile_tier(
             if any(isinstance(part, InvalidPart) for part in (*rule.peers, *(rule.ports or ()))):
                 if action is TierAction.ACCEPT:
                     continue
-                action, peers, ports = TierAction.DENY, None, None
+                action = TierAction.DENY
+                peers = None
+                ports = None
             writer.write(peers, ports, None, writer.verdict(action, policy_names), policy_names)
     return writer.compiled("tier")
 
@@ -134,7 +138,7 @@ def deny_rules(direction: Direction, family: int, policy_names: str) -> tuple[st
     return tag, rules, DenialReason(direction, policy_names)
 
 
-class _Writer:
+class _ChainWriter:
     """Writes the rules of one chain."""
 
     def __init__(self, direction: Direction, family: int, identity: ClusterIdentity) -> None:
@@ -143,13 +147,13 @@ class _Writer:
         self._family = family
         self._rules: list[NftRule] = []
         self._dynamic: dict[str, tuple[SetType, int, SetContents]] = {}
-        self._constant: dict[str, NftSet] = {}
-        self._refusing: dict[str, tuple[PolicyChain, DenialReason]] = {}
+        self._constant: dict[str, PolicySet] = {}
+        self._deny_chains: dict[str, tuple[PolicyChain, DenialReason]] = {}
 
-    def compiled(self, prefix: str) -> Compiled:
+    def compiled(self, prefix: str) -> CompiledChain:
         chain = PolicyChain(self._family, tuple(dict.fromkeys(self._rules)))
         name = f"{prefix}-{digest((self._direction.value, chain))}"
-        return Compiled(name, chain, self._dynamic, self._constant, self._refusing)
+        return CompiledChain(name, chain, self._dynamic, self._constant, self._deny_chains)
 
     def verdict(self, action: TierAction, policy_names: str) -> RuleAction:
         if action is TierAction.ACCEPT:
@@ -157,7 +161,7 @@ class _Writer:
         if action is TierAction.PASS:
             return Return()
         tag, rules, reason = deny_rules(self._direction, self._family, policy_names)
-        self._refusing[tag] = (PolicyChain(self._family, rules), reason)
+        self._deny_chains[tag] = (PolicyChain(self._family, rules), reason)
         return Goto(deny_chain_name(tag))
 
     def proxy_conditions(self, peers: Sequence[Peer] | None) -> Iterator[tuple[Match, ...]]:
@@ -174,7 +178,7 @@ class _Writer:
         namespace: str | None,
         verdict: RuleAction,
         comment: str,
-        more: tuple[Match, ...] = (),
+        extra_matches: tuple[Match, ...] = (),
     ) -> None:
         everywhere = BlockPeer(EVERYWHERE[self._family])
         ends = (
@@ -183,7 +187,7 @@ class _Writer:
             else [match for peer in peers for match in self._peer(peer, namespace)]
         )
         targets = [MATCH_ALL] if ports is None else list(self._ports(ports))
-        self._rules += [NftRule(end + target + more, verdict, comment) for end in ends for target in targets]
+        self._rules += [NftRule(end + target + extra_matches, verdict, comment) for end in ends for target in targets]
 
     def _peer(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for a rule's peer; nothing if no address of the chain's IP family can match."""
@@ -238,7 +242,7 @@ class _Writer:
         """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
         if peer.block.version == self._family and (ranges := ranges_of(peer)):
             name = f"block{self._family}-{digest(ranges)}"
-            self._constant[name] = NftSet(ADDRESS[self._family], frozenset(ranges), interval=True)
+            self._constant[name] = PolicySet(ADDRESS[self._family], frozenset(ranges), interval=True)
             yield name
 
     def _other_ranges(self) -> list[str]:
@@ -265,14 +269,14 @@ class _Writer:
                 continue
             for protocol in Protocol if port.protocol is None else (port.protocol,):
                 name = self._require_set("ports", ADDRESS_PORT[self._family], NamedPortAddresses(protocol, port.name))
-                yield (ToNamed(protocol, name),)
+                yield (ToNamedPort(protocol, name),)
 
     def _port_ranges(self, protocol: Protocol, ranges: tuple[tuple[int, int], ...]) -> Match:
         if len(ranges) == 1:
             return ToPorts(protocol, ranges[0])
         texts = [range_text(str(first), str(last)) for first, last in ranges]
         name = f"port-{digest(texts)}"
-        self._constant[name] = NftSet(SetType.PORT, frozenset(texts), interval=True)
+        self._constant[name] = PolicySet(SetType.PORT, frozenset(texts), interval=True)
         return ToPortSet(protocol, name)
 
     def _require_set(self, prefix: str, kind: SetType, spec: SetContents) -> str:

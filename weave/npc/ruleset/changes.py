@@ -14,9 +14,9 @@ from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
     PAIR,
-    NftSet,
     PolicyChain,
     PolicyRuleset,
+    PolicySet,
     SetType,
     admitted_name,
     itself_name,
@@ -42,19 +42,19 @@ class SetElement:
 class RulesetChange:
     """The operations of a change, in the order in which they are applied."""
 
-    sets: Mapping[str, NftSet]
+    sets: Mapping[str, PolicySet]
     chains: Mapping[str, PolicyChain]
     removed: tuple[SetElement, ...]
     added: tuple[SetElement, ...]
     """Additions follow the removals, because an address that changes its profile appears in both."""
-    dead_chains: tuple[str, ...]
+    removed_chains: tuple[str, ...]
     """The chains to delete, ordered so that each chain precedes its jump targets."""
-    dead_sets: tuple[str, ...]
+    removed_sets: tuple[str, ...]
 
     @property
     def structural(self) -> bool:
         """Return whether anything other than set elements changes."""
-        return bool(self.sets or self.chains or self.dead_chains or self.dead_sets)
+        return bool(self.sets or self.chains or self.removed_chains or self.removed_sets)
 
     @property
     def empty(self) -> bool:
@@ -108,11 +108,11 @@ def difference(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
     )
 
 
-def _missing(some: Mapping[str, T], others: Mapping[str, T]) -> dict[str, T]:
-    """Return the items of `some` that are not in `others`, in their order."""
-    if some is others or some.keys() <= others.keys():  # the common case: only elements have changed
+def _missing(candidates: Mapping[str, T], others: Mapping[str, T]) -> dict[str, T]:
+    """Return the items of `candidates` that are not in `others`, in their order."""
+    if candidates is others or candidates.keys() <= others.keys():  # the common case: only elements have changed
         return {}
-    return {name: item for name, item in some.items() if name not in others}
+    return {name: value for name, value in candidates.items() if name not in others}
 
 
 def pairs(addresses: frozenset[str]) -> frozenset[str]:

@@ -30,7 +30,7 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.selectors import selects
 from weave.npc.ruleset.blocks import text_of
-from weave.npc.ruleset.chains import Compiled, compile_policy, compile_tier, deny_chain_name, deny_rules
+from weave.npc.ruleset.chains import CompiledChain, compile_policy, compile_tier, deny_chain_name, deny_rules
 from weave.npc.ruleset.membership import NO_LABELS, DomainAddresses, PodAddresses, SetContents, SetMembership
 from weave.npc.ruleset.model import (
     ADDRESS,
@@ -38,9 +38,9 @@ from weave.npc.ruleset.model import (
     DenialReason,
     Jump,
     NftRule,
-    NftSet,
     PolicyChain,
     PolicyRuleset,
+    PolicySet,
     SetType,
     digest,
     map_name,
@@ -106,7 +106,7 @@ class _LocalPod:
     addresses: tuple[IPAddress, ...]
     texts: tuple[tuple[int, str], ...]
     """The family and the nft syntax of each address."""
-    governed: tuple[tuple[str, str, _Identity, _Profile], ...]
+    profiles_by_address: tuple[tuple[str, str, _Identity, _Profile], ...]
     """For each address and each direction that has policies: the address, the name of the map, and the profile."""
 
 
@@ -119,9 +119,9 @@ class _Structure:
     names: dict[_Identity, str] = field(default_factory=dict)
     chains: dict[str, PolicyChain] = field(default_factory=dict)
     denial_reasons: dict[str, DenialReason] = field(default_factory=dict)
-    constant: dict[str, NftSet] = field(default_factory=dict)
+    constant: dict[str, PolicySet] = field(default_factory=dict)
     dynamic: dict[str, tuple[SetType, int, SetContents]] = field(default_factory=dict)
-    compiled: dict[object, tuple[object, Compiled]] = field(default_factory=dict)
+    compiled: dict[object, tuple[object, CompiledChain]] = field(default_factory=dict)
     """The compiled chains of policies and tiers, each with its source object."""
     resolving: frozenset[_Identity] = frozenset()
     """The profiles that have domain name rules."""
@@ -135,7 +135,7 @@ class Compiler:
         self._membership = SetMembership()
         self._structure = _Structure()
         self._identity = ClusterIdentity()
-        self._sets: Mapping[str, NftSet] = {}
+        self._sets: Mapping[str, PolicySet] = {}
         self._indexed: tuple[object, ...] = ()
         self._by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._tiers: dict[Tier, list[ClusterPolicy]] = {}
@@ -146,10 +146,11 @@ class Compiler:
         """Return the ruleset for this host."""
         self._membership.update(cluster, local.node)
         if cluster.identity != self._identity:  # the compiled chains depend on it
-            self._identity, self._structure = cluster.identity, _Structure()
+            self._identity = cluster.identity
+            self._structure = _Structure()
         self._index(cluster)
         self._local = dict(self._local_pods(cluster, local))
-        governed = [entry for pod in self._local.values() for entry in pod.governed]
+        governed = [entry for pod in self._local.values() for entry in pod.profiles_by_address]
         profiles = {identity: profile for _, _, identity, profile in governed}
         if profiles.keys() != self._structure.profiles.keys():
             self._structure = self._build(profiles)
@@ -170,18 +171,19 @@ class Compiler:
             self._sets,
             self._structure.chains,
             dispatch,
-            {family: frozenset(found) for family, found in policed.items()},
+            {family: frozenset(addresses) for family, addresses in policed.items()},
             _admitted(self._local.values(), local.other_addresses),
             self._structure.denial_reasons,
-            {family: frozenset(found) for family, found in resolving.items()},
+            {family: frozenset(addresses) for family, addresses in resolving.items()},
             self._structure.domain_sets,
         )
 
     def _local_pods(self, cluster: ClusterSnapshot, local: LocalPods) -> Iterator[tuple[Key, _LocalPod]]:
         """Yield the local pods in sorted order. Only new and changed pods are compiled."""
         classes: dict[_PodClass, dict[Direction, _Profile]] = {}
-        for key, addresses in sorted(local.pods.items(), key=lambda item: (item[0].namespace, item[0].name)):
-            pod, known = cluster.pods.get(key), self._local.get(key)
+        for key, addresses in sorted(local.pods.items(), key=lambda entry: (entry[0].namespace, entry[0].name)):
+            pod = cluster.pods.get(key)
+            known = self._local.get(key)
             if known is not None and known.pod is pod and known.addresses == addresses:
                 yield key, known
             elif pod is None or pod.host_network:
@@ -192,13 +194,13 @@ class Compiler:
                     classes[pod_class] = self._profiles_of(pod, cluster)
                 yield key, _local_pod(pod, addresses, classes[pod_class])
 
-    def _fill(self) -> dict[str, NftSet]:
+    def _fill(self) -> dict[str, PolicySet]:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
         filled = dict(self._structure.constant)
         for name, (kind, family, spec) in self._structure.dynamic.items():
             elements = self._membership.elements(spec, family)
             known = self._sets.get(name)
-            filled[name] = known if known is not None and known.elements is elements else NftSet(kind, elements)
+            filled[name] = known if known is not None and known.elements is elements else PolicySet(kind, elements)
         return filled
 
     def _index(self, cluster: ClusterSnapshot) -> None:
@@ -221,9 +223,9 @@ class Compiler:
         policies = [policy for policy in self._by_namespace.get(pod.namespace, ()) if selects(policy.pods, pod.labels)]
         tiers = {
             tier: [
-                policy for policy in found if selects(policy.namespaces, labels) and selects(policy.pods, pod.labels)
+                policy for policy in policies if selects(policy.namespaces, labels) and selects(policy.pods, pod.labels)
             ]
-            for tier, found in self._tiers.items()
+            for tier, policies in self._tiers.items()
         }
         profiles = {
             Direction.EGRESS: _Profile(
@@ -254,7 +256,7 @@ class Compiler:
         return made
 
     def _profile(
-        self, made: _Structure, profile: _Profile, direction: Direction, family: int, shared: Container[int]
+        self, structure: _Structure, profile: _Profile, direction: Direction, family: int, shared: Container[int]
     ) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
@@ -262,73 +264,73 @@ class Compiler:
         its own chain instead. Fewer chains make updates faster, because the kernel checks all chains of the table for
         loops whenever a map element with a jump is added.
         """
-        rules = [NftRule((), Jump(self._tier(made, profile.admin, direction, family)))] if profile.admin else []
+        rules = [NftRule((), Jump(self._tier(structure, profile.admin, direction, family)))] if profile.admin else []
         for policy in profile.policies:
-            compiled = self._policy(made, policy, direction, family)
+            compiled = self._policy(structure, policy, direction, family)
             if id(policy) in shared:
-                made.chains[compiled.name] = compiled.chain
+                structure.chains[compiled.name] = compiled.chain
                 rules.append(NftRule((), Jump(compiled.name), f"{policy.namespace}/{policy.name}"))
             else:
                 rules += compiled.chain.rules
         if profile.policies:
-            rules += _deny(made, profile.policies, direction, family)
+            rules += _deny(structure, profile.policies, direction, family)
         elif profile.baseline:
-            rules.append(NftRule((), Jump(self._tier(made, profile.baseline, direction, family))))
+            rules.append(NftRule((), Jump(self._tier(structure, profile.baseline, direction, family))))
         chain = PolicyChain(family, tuple(rules))
         name = f"{direction.value}-{digest(chain)}"
-        made.chains[name] = chain
+        structure.chains[name] = chain
         return name
 
-    def _policy(self, made: _Structure, policy: NetworkPolicy, direction: Direction, family: int) -> Compiled:
+    def _policy(self, structure: _Structure, policy: NetworkPolicy, direction: Direction, family: int) -> CompiledChain:
         at = (direction, family, id(policy))
-        known = made.compiled.get(at) or self._structure.compiled.get(at)
+        known = structure.compiled.get(at) or self._structure.compiled.get(at)
         compiled = known[1] if known else compile_policy(policy, direction, family, self._identity)
-        return _enter(made, at, policy, compiled)
+        return _add_chain(structure, at, policy, compiled)
 
-    def _tier(self, made: _Structure, policies: Sequence[ClusterPolicy], direction: Direction, family: int) -> str:
+    def _tier(self, structure: _Structure, policies: Sequence[ClusterPolicy], direction: Direction, family: int) -> str:
         at = (direction, family, *map(id, policies))
-        known = made.compiled.get(at) or self._structure.compiled.get(at)
+        known = structure.compiled.get(at) or self._structure.compiled.get(at)
         compiled = known[1] if known else compile_tier(policies, direction, family, self._identity)
-        tier = _enter(made, at, policies, compiled)
-        made.chains[tier.name] = tier.chain
+        tier = _add_chain(structure, at, policies, compiled)
+        structure.chains[tier.name] = tier.chain
         return tier.name
 
 
-def _enter(made: _Structure, at: object, origin: object, compiled: Compiled) -> Compiled:
+def _add_chain(structure: _Structure, cache_key: object, origin: object, compiled: CompiledChain) -> CompiledChain:
     """Add a compiled chain to the ruleset, with its sets and deny chains."""
-    if at not in made.compiled:
-        made.compiled[at] = (origin, compiled)
-        made.dynamic |= compiled.dynamic
-        made.constant |= compiled.constant
-        for tag, (chain, reason) in compiled.denying.items():
-            made.chains[deny_chain_name(tag)] = chain
-            made.denial_reasons[tag] = reason
+    if cache_key not in structure.compiled:
+        structure.compiled[cache_key] = (origin, compiled)
+        structure.dynamic |= compiled.dynamic
+        structure.constant |= compiled.constant
+        for tag, (chain, reason) in compiled.deny_chains.items():
+            structure.chains[deny_chain_name(tag)] = chain
+            structure.denial_reasons[tag] = reason
     return compiled
 
 
-def _add_domains(made: _Structure) -> None:
+def _add_domains(structure: _Structure) -> None:
     """Prepare DNS interception for the policies that have domain name rules.
 
     Add the nftables sets of the cluster's DNS servers, and record which sets receive the IPs of each domain name.
     """
-    made.resolving = frozenset(
+    structure.resolving = frozenset(
         identity
-        for identity, profile in made.profiles.items()
+        for identity, profile in structure.profiles.items()
         if identity[0] is Direction.EGRESS and profile.has_domains
     )
-    if not made.resolving:
+    if not structure.resolving:
         return
     for family in FAMILIES:
-        made.dynamic[name_servers_name(family)] = (ADDRESS[family], family, CLUSTER_NAME_SERVERS)
-    found: dict[tuple[str, int], list[str]] = {}
-    for name, (_, family, contents) in made.dynamic.items():
+        structure.dynamic[name_servers_name(family)] = (ADDRESS[family], family, CLUSTER_NAME_SERVERS)
+    by_set: dict[tuple[str, int], list[str]] = {}
+    for name, (_, family, contents) in structure.dynamic.items():
         for domain in contents.names if isinstance(contents, DomainAddresses) else ():
-            found.setdefault((domain, family), []).append(name)
-    made.domain_sets = {key: tuple(names) for key, names in found.items()}
+            by_set.setdefault((domain, family), []).append(name)
+    structure.domain_sets = {key: tuple(names) for key, names in by_set.items()}
 
 
 def _deny(
-    made: _Structure, policies: Iterable[NetworkPolicy], direction: Direction, family: int
+    structure: _Structure, policies: Iterable[NetworkPolicy], direction: Direction, family: int
 ) -> tuple[NftRule, ...]:
     """Return the default-deny rules at the end of a pod's policy chain.
 
@@ -336,7 +338,7 @@ def _deny(
     """
     policy_names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in policies)
     tag, rules, reason = deny_rules(direction, family, policy_names)
-    made.denial_reasons[tag] = reason
+    structure.denial_reasons[tag] = reason
     return rules
 
 
@@ -355,5 +357,8 @@ def _local_pod(pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapp
 
 
 def _admitted(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:
-    texts = [*((address.version, text_of(address)) for address in others), *(one for pod in pods for one in pod.texts)]
+    texts = [
+        *((address.version, text_of(address)) for address in others),
+        *(entry for pod in pods for entry in pod.texts),
+    ]
     return {family: frozenset(text for version, text in texts if version == family) for family in FAMILIES}

@@ -18,16 +18,16 @@ from weave.npc.ruleset.model import (
     Log,
     Match,
     NftRule,
-    NftSet,
     NotInSet,
     PolicyChain,
     PolicyRuleset,
+    PolicySet,
     Proxied,
     Return,
     Side,
     Steerable,
     ToItself,
-    ToNamed,
+    ToNamedPort,
     ToPorts,
     ToPortSet,
     map_name,
@@ -113,7 +113,7 @@ def _matches(rules: PolicyRuleset, match: Match, packet: FirstPacket) -> bool:
                 int(first) <= packet.port <= int(last or first)
                 for first, _, last in (element.partition("-") for element in rules.sets[name].elements)
             )
-        case ToNamed(protocol, name):
+        case ToNamedPort(protocol, name):
             return packet.protocol is protocol and f"{packet.destination} . {packet.port}" in rules.sets[name].elements
         case IcmpRequest(number):
             return packet.protocol is None and number == (packet.port or ECHO_REQUEST[packet.source.version])
@@ -121,10 +121,10 @@ def _matches(rules: PolicyRuleset, match: Match, packet: FirstPacket) -> bool:
             return packet.source == packet.destination and str(packet.source) in rules.policed[packet.source.version]
 
 
-def _contains(found: NftSet, address: IPAddress) -> bool:
-    if not found.interval:
-        return str(address) in found.elements
-    return any(_in_range(element, address) for element in found.elements)
+def _contains(nft_set: PolicySet, address: IPAddress) -> bool:
+    if not nft_set.interval:
+        return str(address) in nft_set.elements
+    return any(_in_range(element, address) for element in nft_set.elements)
 
 
 def _in_range(element: str, address: IPAddress) -> bool:

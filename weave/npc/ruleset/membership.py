@@ -83,18 +83,18 @@ class _Group:
     counts: dict[int, Counter[str]] = field(default_factory=lambda: {family: Counter() for family in FAMILIES})
     frozen: dict[int, frozenset[str]] = field(default_factory=dict)
 
-    def add(self, family: int, element: str, sign: int) -> None:
+    def add(self, family: int, element: str, delta: int) -> None:
         count = self.counts[family]
-        count[element] += sign
+        count[element] += delta
         if count[element] == 0:
             del count[element]
         self.frozen.pop(family, None)
 
     def elements(self, family: int) -> frozenset[str]:
-        found = self.frozen.get(family)
-        if found is None:
-            found = self.frozen[family] = frozenset(self.counts[family])
-        return found
+        elements = self.frozen.get(family)
+        if elements is None:
+            elements = self.frozen[family] = frozenset(self.counts[family])
+        return elements
 
 
 class SetMembership:
@@ -114,7 +114,8 @@ class SetMembership:
 
     def update(self, cluster: ClusterSnapshot, node: str) -> None:
         """Update the set elements for the objects that changed since the last call. `node` is the local node's name."""
-        old, self._cluster = self._cluster, cluster
+        old = self._cluster
+        self._cluster = cluster
         moved = {
             name
             for name in _changed(old.namespaces, cluster.namespaces)
@@ -145,22 +146,25 @@ class SetMembership:
             return self._joined_elements(spec, family)
         group = self._groups.get(spec)
         if group is None:
-            group = self._open(spec)
+            group = self._create_group(spec)
         return group.elements(family)
 
     def _resolve(self, spec: DomainAddresses, family: int) -> frozenset[str]:
         parts = [self._cluster.domains.get(name, frozenset()) for name in spec.names]
         known = self._resolved.get((spec, family))
         if known is None or not all(map(is_, known[0], parts)):
-            found = frozenset(text_of(one) for part in parts for one in part if one.version == family)
-            known = self._resolved[spec, family] = (list(parts), found)
+            elements = frozenset(text_of(address) for part in parts for address in part if address.version == family)
+            known = self._resolved[spec, family] = (list(parts), elements)
         return known[1]
 
     def _joined_elements(self, spec: ClusterPeer, family: int) -> frozenset[str]:
-        endpoints, known = self._cluster.joined_endpoints, self._resolved.get((spec, family))
+        endpoints = self._cluster.joined_endpoints
+        known = self._resolved.get((spec, family))
         if known is None or known[0][0] is not endpoints:
-            found = frozenset(text_of(one) for one in listed_addresses(spec, self._cluster) if one.version == family)
-            known = self._resolved[spec, family] = ([endpoints], found)
+            elements = frozenset(
+                text_of(address) for address in listed_addresses(spec, self._cluster) if address.version == family
+            )
+            known = self._resolved[spec, family] = ([endpoints], elements)
         return known[1]
 
     def _service_elements(self, spec: ServicePeer, family: int) -> frozenset[str]:
@@ -170,20 +174,22 @@ class SetMembership:
         pods = [self.elements(PodAddresses(namespace, None, selector), family) for namespace, selector in backends.pods]
         known = self._resolved.get((spec, family))
         if known is None or not all(map(is_, known[0], [backends, *pods])):
-            found = frozenset(text_of(one) for one in backends.addresses if one.version == family).union(*pods)
-            known = self._resolved[spec, family] = ([backends, *pods], found)
+            elements = frozenset(text_of(address) for address in backends.addresses if address.version == family).union(
+                *pods
+            )
+            known = self._resolved[spec, family] = ([backends, *pods], elements)
         return known[1]
 
     def forget(self, used: Iterable[SetContents]) -> None:
         """Remove all sets that are no longer in use."""
         kept = set(used)
-        self._backends = {spec: found for spec, found in self._backends.items() if spec in kept}
+        self._backends = {spec: backends for spec, backends in self._backends.items() if spec in kept}
         kept.update(
             PodAddresses(namespace, None, selector)
             for backends in self._backends.values()
             for namespace, selector in backends.pods
         )
-        self._resolved = {key: found for key, found in self._resolved.items() if key[0] in kept}
+        self._resolved = {key: cached for key, cached in self._resolved.items() if key[0] in kept}
         for spec in [spec for spec in self._groups if spec not in kept]:
             group = self._groups.pop(spec)
             if isinstance(spec, PodAddresses):
@@ -192,7 +198,7 @@ class SetMembership:
             elif isinstance(spec, NamedPortAddresses):
                 _remove(self._ports, spec.name, spec.protocol)
 
-    def _open(self, spec: Counted) -> _Group:
+    def _create_group(self, spec: Counted) -> _Group:
         group = self._groups[spec] = _Group(spec)
         if isinstance(spec, NodeAddresses):
             for node in self._cluster.nodes.values():
@@ -217,25 +223,25 @@ class SetMembership:
                 for hint in hints:
                     yield from self._pods.get(name, {}).get(hint, ())
 
-    def _count(self, pod: Pod, namespace: Labels, sign: int) -> None:
-        self._register(pod, sign)
+    def _count(self, pod: Pod, namespace: Labels, delta: int) -> None:
+        self._register(pod, delta)
         groups: dict[_Group, None] = {}
         for home in (pod.namespace, None):
             for pair in (None, *pod.labels.items()):
                 groups.update(self._by_hint.get((home, pair), {}))
         for group in groups:
             assert isinstance(group.spec, PodAddresses)
-            _count_pod(group, group.spec, pod, namespace, sign)
+            _count_pod(group, group.spec, pod, namespace, delta)
         for name in {port.name for port in pod.ports}:
             for group in self._ports.get(name, {}).values():
                 assert isinstance(group.spec, NamedPortAddresses)
-                _count_port(group, group.spec, pod, sign)
+                _count_port(group, group.spec, pod, delta)
 
-    def _register(self, pod: Pod, sign: int) -> None:
+    def _register(self, pod: Pod, delta: int) -> None:
         key = Key(pod.namespace, pod.name)
         index = self._pods.setdefault(pod.namespace, {})
         for place in (None, *pod.labels.items()):
-            if sign > 0:
+            if delta > 0:
                 index.setdefault(place, {})[key] = None
                 continue
             _remove(index, place, key)
@@ -266,11 +272,11 @@ def _changed(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[N
         yield from (name for name in old if name not in new)
 
 
-def _remove(index: dict[Name, dict[Entry, Value]], place: Name, entry: Entry) -> None:
+def _remove(index: dict[Name, dict[Entry, Value]], key: Name, entry: Entry) -> None:
     """Remove `entry` from `index[place]`, and delete `index[place]` if it is then empty."""
-    index[place].pop(entry, None)
-    if not index[place]:
-        del index[place]
+    index[key].pop(entry, None)
+    if not index[key]:
+        del index[key]
 
 
 def _hints(selector: Selector) -> tuple[Pair | None, ...]:
@@ -285,31 +291,31 @@ def _hints(selector: Selector) -> tuple[Pair | None, ...]:
 
 
 def _labels(cluster: ClusterSnapshot, namespace: str) -> Labels:
-    found = cluster.namespaces.get(namespace)
-    return NO_LABELS if found is None else found.labels
+    namespace_object = cluster.namespaces.get(namespace)
+    return NO_LABELS if namespace_object is None else namespace_object.labels
 
 
-def _count_pod(group: _Group, spec: PodAddresses, pod: Pod, namespace: Labels, sign: int) -> None:
+def _count_pod(group: _Group, spec: PodAddresses, pod: Pod, namespace: Labels, delta: int) -> None:
     if pod.host_network or spec.namespace not in (None, pod.namespace) or not selects(spec.pods, pod.labels):
         return
     if spec.namespaces is not None and not selects(spec.namespaces, namespace):
         return
     for address in pod.addresses:
-        group.add(address.version, text_of(address), sign)
+        group.add(address.version, text_of(address), delta)
 
 
-def _count_port(group: _Group, spec: NamedPortAddresses, pod: Pod, sign: int) -> None:
+def _count_port(group: _Group, spec: NamedPortAddresses, pod: Pod, delta: int) -> None:
     if pod.host_network:
         return
     for port in pod.ports:
         if port.name == spec.name and port.protocol is spec.protocol:
             for address in pod.addresses:
-                group.add(address.version, f"{text_of(address)} . {port.port}", sign)
+                group.add(address.version, f"{text_of(address)} . {port.port}", delta)
 
 
-def _count_node(group: _Group, node: Node, local: str, sign: int) -> None:
+def _count_node(group: _Group, node: Node, local: str, delta: int) -> None:
     assert isinstance(group.spec, NodeAddresses)
     if not selects(group.spec.nodes, node.labels) or (group.spec.is_local and node.name != local):
         return
     for address in node.all_addresses if group.spec.has_mesh_addresses else node.addresses:
-        group.add(address.version, text_of(address), sign)
+        group.add(address.version, text_of(address), delta)

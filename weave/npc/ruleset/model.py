@@ -42,7 +42,7 @@ class Side(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class NftSet:
+class PolicySet:
     """A set in the kernel."""
 
     kind: SetType
@@ -58,7 +58,7 @@ class NftSet:
 class InSet:
     """Matches if the connection's source or destination address is in a set."""
 
-    end: Side
+    side: Side
     name: str
 
 
@@ -82,7 +82,7 @@ class ToPortSet:
 
 
 @dataclass(frozen=True, slots=True)
-class ToNamed:
+class ToNamedPort:
     """Matches a protocol, and a destination `address . port` pair in a set."""
 
     protocol: Protocol
@@ -105,7 +105,7 @@ class ToItself:
 class NotInSet:
     """Matches if the connection's source or destination address is not in a set."""
 
-    end: Side
+    side: Side
     name: str
 
 
@@ -122,7 +122,7 @@ class Steerable:
     """The name of the set of all pod IPs."""
 
 
-Match = Proxied | Steerable | InSet | NotInSet | ToPorts | ToPortSet | ToNamed | IcmpRequest | ToItself
+Match = Proxied | Steerable | InSet | NotInSet | ToPorts | ToPortSet | ToNamedPort | IcmpRequest | ToItself
 
 
 # Verdicts of a rule
@@ -229,7 +229,7 @@ class Steering:
 class PolicyRuleset:
     """The complete ruleset for this host."""
 
-    sets: Mapping[str, NftSet] = field(default_factory=dict)
+    sets: Mapping[str, PolicySet] = field(default_factory=dict)
     chains: Mapping[str, PolicyChain] = field(default_factory=dict)
     """The chains, ordered so that each chain follows its jump targets."""
     dispatch: Mapping[str, Mapping[str, str]] = field(default_factory=dict)

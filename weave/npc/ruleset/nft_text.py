@@ -43,17 +43,17 @@ from weave.npc.ruleset.model import (
     Log,
     Match,
     NftRule,
-    NftSet,
     NotInSet,
     PolicyChain,
     PolicyRuleset,
+    PolicySet,
     Proxied,
     Return,
     RuleAction,
     Side,
     Steerable,
     ToItself,
-    ToNamed,
+    ToNamedPort,
     ToPorts,
     ToPortSet,
     admitted_name,
@@ -83,11 +83,13 @@ _MULTICAST = {4: "224.0.0.0/4", 6: "ff00::/8"}
 SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:, ")
 
 
-def full_text(ruleset: PolicyRuleset, *, bridge: str, ports: str, multicast: bool, is_learning: bool = False) -> str:
+def full_text(
+    ruleset: PolicyRuleset, *, bridge: str, port_prefix: str, multicast: bool, is_learning: bool = False
+) -> str:
     """Return the nft transaction that replaces the tables `inet weave-npc` and `bridge weave-npc` completely.
 
-    `bridge` is the name of the bridge, and `ports` is the name prefix of the containers' bridge ports. `is_learning` is
-    true while the controller reads DNS replies.
+    `bridge` is the name of the bridge, and `port_prefix` is the name prefix of the containers' bridge ports.
+    `is_learning` is true while the controller reads DNS replies.
     """
     lines = [line for table in (POLICY, ADMISSION) for line in _recreate(table)]
     lines += _policy_base(ruleset, bridge, multicast=multicast)
@@ -101,7 +103,7 @@ def full_text(ruleset: PolicyRuleset, *, bridge: str, ports: str, multicast: boo
             )
     if ruleset.delays_replies:
         lines += _name_replies(ruleset, is_learning=is_learning)
-    lines += _admission(ruleset, ports, multicast=multicast)
+    lines += _admission(ruleset, port_prefix, multicast=multicast)
     return "\n".join(lines) + "\n"
 
 
@@ -135,8 +137,8 @@ def change_text(change: RulesetChange) -> str:
         for verb, elements in (("delete", change.removed), ("add", change.added))
         for line in _grouped(verb, elements)
     ]
-    lines += [f"delete chain {POLICY} {name}" for name in change.dead_chains]
-    lines += [f"delete set {POLICY} {name}" for name in change.dead_sets]
+    lines += [f"delete chain {POLICY} {name}" for name in change.removed_chains]
+    lines += [f"delete set {POLICY} {name}" for name in change.removed_sets]
     return "\n".join(lines) + "\n"
 
 
@@ -199,7 +201,8 @@ def _name_replies(ruleset: PolicyRuleset, *, is_learning: bool) -> Iterator[str]
     yield f"add rule {ADMISSION} drop_diverted meta mark {DIVERTED} drop"
     yield f"add chain {at} replies"
     for family in FAMILIES:
-        name, protocol = resolving_name(family), _PROTOCOL[family]
+        name = resolving_name(family)
+        protocol = _PROTOCOL[family]
         yield f"add set {at} {name} {{ type {ADDRESS[family].value}; }}"
         yield from _elements("add", POLICY, name, ruleset.resolving.get(family, frozenset()))
         rule = f"add rule {at} replies ct original {protocol} saddr @{name}"
@@ -224,13 +227,13 @@ def _multicast(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
         )
 
 
-def _admission(ruleset: PolicyRuleset, ports: str, *, multicast: bool) -> Iterator[str]:
+def _admission(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
     """Yield the rules that limit container ports to ARP and to the IP traffic of the addresses in `ruleset.admitted`.
 
     All other protocols are dropped, because policies cannot filter them.
     """
     at = ADMISSION
-    port = f'{_quoted(ports)[:-1]}*"'
+    port = f'{_quoted(port_prefix)[:-1]}*"'
     yield f"add counter {at} strays"
     for family in FAMILIES:
         yield f"add set {at} {admitted_name(family)} {{ type {ADDRESS[family].value}; }}"
@@ -252,7 +255,7 @@ def _admission(ruleset: PolicyRuleset, ports: str, *, multicast: bool) -> Iterat
         yield f"add rule {at} {name} {device} {port} goto {name}-port"
 
 
-def _sets(sets: Mapping[str, NftSet]) -> Iterator[str]:
+def _sets(sets: Mapping[str, PolicySet]) -> Iterator[str]:
     for name, nft_set in sets.items():
         flags = "flags interval; " if nft_set.interval else ""
         yield f"add set {POLICY} {name} {{ type {nft_set.kind.value}; {flags}}}"
@@ -293,7 +296,7 @@ def _match(match: Match, family: int) -> str:
             return f"meta l4proto {protocol.value.lower()} ct reply proto-src {range_text(*map(str, ports))}"
         case ToPortSet(protocol, name):
             return f"meta l4proto {protocol.value.lower()} ct reply proto-src @{name}"
-        case ToNamed(protocol, name):
+        case ToNamedPort(protocol, name):
             return f"meta l4proto {protocol.value.lower()} {reached} . ct reply proto-src @{name}"
         case IcmpRequest(number):  # conntrack stores the request's type and code in place of the destination port
             return f"meta l4proto {_ICMP[family]} ct original proto-dst {number << 8}-{number << 8 | 0xFF}"
@@ -324,9 +327,9 @@ def _verdict(verdict: RuleAction) -> str:
             assert_never(never)
 
 
-def _side(end: Side) -> str:
+def _side(side: Side) -> str:
     """Return the conntrack expression for a connection's source or destination; `{}` stands for the family."""
-    return "ct original {} saddr" if end is Side.SOURCE else "ct reply {} saddr"
+    return "ct original {} saddr" if side is Side.SOURCE else "ct reply {} saddr"
 
 
 def _grouped(verb: str, elements: Iterable[SetElement]) -> Iterator[str]:

@@ -47,9 +47,9 @@ class PortRequests:
 
     policies: str
     """The names of the policies with HTTP rules, for display."""
-    opened: Mapping[int, Opened | None]
+    allowed: Mapping[int, Opened | None]
     """The allowed requests for each peer group that has any access; None allows everything."""
-    free: tuple[str, ...] = ()
+    unfiltered: tuple[str, ...] = ()
     """For ingress, the client ranges that may send any request."""
     proxied: tuple[str, ...] = ()
     """For egress, the server ranges to which only certain requests are allowed."""
@@ -82,8 +82,8 @@ class RequestPlan:
                 {
                     port
                     for ports in (self.servers, self.senders)
-                    for (_, port), found in ports.items()
-                    if found.allows_tls
+                    for (_, port), requests in ports.items()
+                    if requests.allows_tls
                 }
             )
         )
@@ -123,7 +123,7 @@ def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple
     Return the rules by pod IP and port, the peer group id of each CIDR block, and the domain names in the rules.
     """
     cluster = everything.cluster
-    found: list[tuple[IPAddress, int, Pod]] = []
+    pod_ports: list[tuple[IPAddress, int, Pod]] = []
     relevant: dict[Key, NetworkPolicy] = {}
     for key in sorted(local.pods, key=str):
         pod = cluster.pods.get(key)
@@ -131,7 +131,7 @@ def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple
         if pod is None or not any(has_requests(policy, direction) for policy in governing):
             continue
         relevant |= {Key(policy.namespace, policy.name): policy for policy in governing}
-        found += [
+        pod_ports += [
             (address, port, pod)
             for address in local.pods[key]
             for port in sorted(ports_with_requests(governing, pod, direction))
@@ -146,7 +146,7 @@ def _plan(everything: Policies, local: LocalPods, direction: Direction) -> tuple
     ports: dict[tuple[IPAddress, int], PortRequests] = {}
     peers: dict[IPNetwork, int] = {}
     for family in FAMILIES:
-        own = [one for one in found if one[0].version == family]
+        own = [pod_port for pod_port in pod_ports if pod_port[0].version == family]
         if own:
             hosts = [address for address in local.other_addresses if address.version == family]
             planned = _Family(filtering, family, direction, hosts).plan(own)
@@ -175,7 +175,8 @@ class _Family:
             if group.kind in (GroupKind.PODS, GroupKind.ADDRESSES)
             and not (group.endpoint.pod and group.endpoint.pod.host_network)
         ]
-        self._family, self._direction = family, direction
+        self._family = family
+        self._direction = direction
         if direction is Direction.EGRESS:
             self._groups += group_resolved(filtering.cluster, mentions, family)
         self._groups += group_node_addresses(filtering.cluster, mentions, family)
@@ -196,12 +197,12 @@ class _Family:
             self._peers |= {ip_network(text_of(address)): others for address in hosts}
         self._matrix = Matrix(filtering, self._groups, ())
 
-    def plan(self, found: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:
-        """Return the HTTP rules for each (address, port, pod) in `found`, and the peer group id of each CIDR block."""
+    def plan(self, pod_ports: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:
+        """Return the HTTP rules for each (address, port, pod) in `pod_ports`, and the peer group of each CIDR block."""
         places = {member: index for index, group in enumerate(self._groups) for member in group.members}
         alike: dict[tuple[int, int], PortRequests | None] = {}
         ports = {}
-        for address, port, pod in found:
+        for address, port, pod in pod_ports:
             key = (places[str(Key(pod.namespace, pod.name))], port)
             if key not in alike:
                 alike[key] = self._requests(*key)
@@ -231,10 +232,10 @@ class _Family:
             if has_requests(policy, self._direction)
         )
         names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in governing)
-        allowed = {**dict.fromkeys(free), **{group: tuple(found) for group, found in opened.items()}}
+        allowed = {**dict.fromkeys(free), **{group: tuple(patterns) for group, patterns in opened.items()}}
         allows_tls = any(isinstance(pattern, ServerNamePattern) for _, pattern, _ in requests)
         if self._direction is Direction.INGRESS:
-            return PortRequests(names, allowed, free=_ranges(self._peers, free), allows_tls=allows_tls)
+            return PortRequests(names, allowed, unfiltered=_ranges(self._peers, free), allows_tls=allows_tls)
         # Without pods, the ranges do not change whenever a pod starts.
         pods = {group for group in members(candidates) if self._groups[group].kind is GroupKind.PODS}
         proxied = (
@@ -251,13 +252,13 @@ def _merged(ports: _Ports, peers: _Peers, family: int) -> tuple[_Ports, _Peers]:
     numbers: dict[object, int] = {}
     merged = {
         group: numbers.setdefault(
-            tuple(requests.opened.get(group, ()) for requests in distinct), len(numbers) * max(FAMILIES) + family
+            tuple(requests.allowed.get(group, ()) for requests in distinct), len(numbers) * max(FAMILIES) + family
         )
         for group in dict.fromkeys(peers.values())
     }
     changed = {
         id(requests): replace(
-            requests, opened={merged[group]: opened for group, opened in requests.opened.items() if group in merged}
+            requests, allowed={merged[group]: opened for group, opened in requests.allowed.items() if group in merged}
         )
         for requests in distinct
     }
@@ -298,17 +299,17 @@ def _ranges(clients: Mapping[IPNetwork, int], groups: set[int]) -> tuple[str, ..
         *(first for _, first, _, _ in blocks),
         *(last + 1 for _, _, last, _ in blocks),
     }
-    found: list[tuple[int, int]] = []
+    ranges: list[tuple[int, int]] = []
     for first, end in pairwise(sorted(cuts)):
         group = single.get(first)
         if group is None:
             group = next((own for _, low, high, own in blocks if low <= first <= high), None)
         if group not in groups:
             continue
-        if found and found[-1][1] == first:
-            found[-1] = (found[-1][0], end)
+        if ranges and ranges[-1][1] == first:
+            ranges[-1] = (ranges[-1][0], end)
         else:
-            found.append((first, end))
+            ranges.append((first, end))
     return tuple(
-        range_text(*(text_of(address_at(family, number)) for number in (first, end - 1))) for first, end in found
+        range_text(*(text_of(address_at(family, number)) for number in (first, end - 1))) for first, end in ranges
     )

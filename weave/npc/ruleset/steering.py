@@ -76,17 +76,19 @@ _CONNECTIONS = {
 `finished` those in which the server has just sent a FIN."""
 _REQUEST = {family: f"{name} saddr . tcp sport . {name} daddr . tcp dport" for family, name in PROTOCOL.items()}
 _REPLY = {family: f"{name} daddr . tcp dport . {name} saddr . tcp sport" for family, name in PROTOCOL.items()}
-_SYN, _SYN_ACK, _RST = "tcp flags & (syn | ack) == syn", "tcp flags & (syn | ack) == syn | ack", "tcp flags & rst != 0"
+_SYN = "tcp flags & (syn | ack) == syn"
+_SYN_ACK = "tcp flags & (syn | ack) == syn | ack"
+_RST = "tcp flags & rst != 0"
 _TCP_HEADER_WORDS = (10, 8, 11, 5, 6, 7, 9, 12, 13, 14, 15)
 """The possible lengths of a TCP header, the most common in a SYN first."""
 
 
 def steering_lines(
-    old: Steering | None, new: Steering | None, outline: Mapping[str, object] | None = None
+    old: Steering | None, new: Steering | None, table_schema: Mapping[str, object] | None = None
 ) -> Iterator[str]:
     """Yield the nft commands that update the HTTP proxy's redirect rules, to be run as one transaction.
 
-    `old` is None if the loaded rules are unknown. In that case `outline` is nft's listing of the table, or None if
+    `old` is None if the loaded rules are unknown. In that case `table_schema` is nft's listing of the table, or None if
     there is no table. The listing allows the update to preserve the connections of a running proxy.
     """
     if old == new:
@@ -96,8 +98,8 @@ def steering_lines(
         return
     if old is not None and old.mac == new.mac:
         yield from _deleted(_chains(old), _collections(old))
-    elif old is None and outline is not None and new.mac in str(outline):
-        yield from _all_but_connections(outline)
+    elif old is None and table_schema is not None and new.mac in str(table_schema):
+        yield from _all_but_connections(table_schema)
     else:
         yield from (f"add table {STEERING}", f"delete table {STEERING}", f"add table {STEERING}")
     for family in FAMILIES:  # adding an existing set keeps its elements
@@ -107,7 +109,8 @@ def steering_lines(
             f"flags dynamic,timeout; timeout {timeout}; }}"
             for name, timeout in _CONNECTIONS.items()
         )
-    chains, hooks = _chains(new), _hooks(new)
+    chains = _chains(new)
+    hooks = _hooks(new)
     yield from (f"add chain {STEERING} {name} {{ {hooks.get(name, '')} }}" for name in chains)
     for name, (kind, elements) in _collections(new).items():
         yield from collection_lines(STEERING, name, kind, elements)
@@ -123,20 +126,20 @@ def _deleted(chains: Mapping[str, object], collections: Mapping[str, object]) ->
     yield from (f"delete chain {STEERING} {name}" for name in chains)
 
 
-def _all_but_connections(outline: Mapping[str, object]) -> Iterator[str]:
+def _all_but_connections(table_schema: Mapping[str, object]) -> Iterator[str]:
     """Yield the commands that clear the table, except for the sets that track connections."""
-    listed = outline.get("nftables")
+    listed = table_schema.get("nftables")
     assert isinstance(listed, list)
     kept = {f"{name}{family}" for name in _CONNECTIONS for family in FAMILIES}
-    found = {
-        kind: {item[kind]["name"]: item for item in listed if kind in item and item[kind]["name"] not in kept}
+    by_kind = {
+        kind: {entry[kind]["name"]: entry for entry in listed if kind in entry and entry[kind]["name"] not in kept}
         for kind in ("chain", "map", "set")
     }
-    return _deleted(found["chain"], found["map"] | found["set"])
+    return _deleted(by_kind["chain"], by_kind["map"] | by_kind["set"])
 
 
-def _names(found: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
-    return {ranges: digest(ranges) for ranges in sorted(set(found.values()))}
+def _names(collections: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
+    return {ranges: digest(ranges) for ranges in sorted(set(collections.values()))}
 
 
 def _port_chains(new: Steering) -> Iterator[tuple[str, str, list[str]]]:
@@ -159,21 +162,21 @@ def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
 
     Dynamic sets, which the kernel fills from packets, are not included.
     """
-    found = {"tls_ports": ("inet_service", [str(port) for port in new.tls_ports])}
+    collections = {"tls_ports": ("inet_service", [str(port) for port in new.tls_ports])}
     for prefix, targets in (("direct", new.servers), ("proxied", new.clients)):
-        found |= {
+        collections |= {
             f"{prefix}-{name}": (f"{ADDRESS[family_of(ranges[0])].value}; flags interval", list(ranges))
             for ranges, name in _names(targets).items()
             if ranges
         }
     for family in FAMILIES:
         address = ADDRESS[family].value
-        found[f"local{family}"] = address, [one for one in new.local if family_of(one) == family]
-        found[f"host_ips{family}"] = (
+        collections[f"local{family}"] = address, [address for address in new.local if family_of(address) == family]
+        collections[f"host_ips{family}"] = (
             f"{address} : {address}",
             [f"{server} : {host}" for server, host in new.host_ips.items() if family_of(server) == family],
         )
-        found[f"server_ports{family}"] = (
+        collections[f"server_ports{family}"] = (
             f"{ADDRESS_PORT[family].value} : iface_index",
             [
                 f'{server} : "{port}"'
@@ -183,7 +186,7 @@ def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
         )
         for name, prefix, targets in (("servers", "to", new.servers), ("clients", "from", new.clients)):
             names = _names(targets)
-            found[f"{name}{family}"] = (
+            collections[f"{name}{family}"] = (
                 f"{ADDRESS_PORT[family].value} : verdict",
                 [
                     f"{key} : jump {prefix}-{names[ranges]}"
@@ -191,7 +194,7 @@ def _collections(new: Steering) -> dict[str, tuple[str, list[str]]]:
                     if family_of(key) == family
                 ],
             )
-    return found
+    return collections
 
 
 def _per_family(*rules: str) -> list[str]:

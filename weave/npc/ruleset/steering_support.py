@@ -74,7 +74,7 @@ def host_lines(new: Steering) -> Iterator[str]:
             OWN,
             f"itself{family}",
             PAIR[family].value,
-            (f"{one} . {one}" for one in new.local if family_of(one) == family),
+            (f"{address} . {address}" for address in new.local if family_of(address) == family),
         )
         yield from collection_lines(
             OWN,

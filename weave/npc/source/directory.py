@@ -97,15 +97,15 @@ class DirectorySource:
             SourceState(is_healthy=not broken, message="; ".join(broken) or well, unread=unread)
         )
 
-    def _difference(self, found: Mapping[ObjectKey, FileObject]) -> list[SourceChange]:
+    def _difference(self, objects: Mapping[ObjectKey, FileObject]) -> list[SourceChange]:
         """Return the objects that were added, changed or removed since the last poll."""
         changes: list[SourceChange] = [
-            ObjectChanged(identity, one.original, one.value)
-            for identity, one in found.items()
-            if self._reported.get(identity) != one
+            ObjectChanged(identity, file_object.original, file_object.value)
+            for identity, file_object in objects.items()
+            if self._reported.get(identity) != file_object
         ]
-        changes += [ObjectRemoved(identity) for identity in self._reported if identity not in found]
-        self._reported = dict(found)
+        changes += [ObjectRemoved(identity) for identity in self._reported if identity not in objects]
+        self._reported = dict(objects)
         if not self._is_synced:
             self._is_synced = True
             changes.append(SourceSynced())
@@ -136,29 +136,29 @@ class DirectorySource:
         try:
             if not self.directory.is_dir():
                 raise EnvironmentFailure(f"{self.directory} is not a directory; create it, or use another --policy-dir")
-            found: dict[Path, Stamp] = {}
+            stamps: dict[Path, Stamp] = {}
             for path in self.directory.rglob("*"):
                 if path.suffix.lower() in SUFFIXES and path.is_file():
                     status = path.stat()
-                    found[path] = (status.st_mtime_ns, status.st_size, status.st_ino)
-                if len(found) > MAX_FILES:
+                    stamps[path] = (status.st_mtime_ns, status.st_size, status.st_ino)
+                if len(stamps) > MAX_FILES:
                     raise EnvironmentFailure(f"{self.directory} has more than {MAX_FILES} files, which is the limit")
         except OSError as exc:
             raise EnvironmentFailure(f"cannot read {exc.filename}: {exc.strerror}") from exc
-        return found
+        return stamps
 
 
 def _read(path: Path, stamp: Stamp, known: _File | None) -> _File:
     """Parse a file; if an object has become invalid, keep its last valid version."""
     before = FileContents() if known is None else known.contents
     try:
-        found = read_objects(read_file(path, MAX_FILE_BYTES), is_json=path.suffix.lower() == ".json")
+        contents = read_objects(read_file(path, MAX_FILE_BYTES), is_json=path.suffix.lower() == ".json")
     except OSError as exc:
         return _File(stamp, before, exc.strerror or str(exc))
     except ManifestError as exc:
         return _File(stamp, before, str(exc))
-    unreadable = next((fault for identity, fault in found.faults.items() if identity.kind in ("file", IGNORED)), "")
+    unreadable = next((fault for identity, fault in contents.faults.items() if identity.kind in ("file", IGNORED)), "")
     if unreadable and before.objects:
         return _File(stamp, before, unreadable)
-    kept = {identity: before.objects[identity] for identity in found.faults if identity in before.objects}
-    return _File(stamp, replace(found, objects={**found.objects, **kept}))
+    kept = {identity: before.objects[identity] for identity in contents.faults if identity in before.objects}
+    return _File(stamp, replace(contents, objects={**contents.objects, **kept}))

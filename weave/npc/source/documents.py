@@ -78,13 +78,13 @@ def _skip_space(text: str, position: int) -> int:
 
 
 def _unique(pairs: list[tuple[str, object]], text: str) -> dict[str, object]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        raise ManifestError(_twice(*_repeated_key(text)))
-    return found
+    mapping = dict(pairs)
+    if len(mapping) < len(pairs):
+        raise ManifestError(_duplicate_key_error(*_repeated_key(text)))
+    return mapping
 
 
-def _twice(key: object, line: int) -> str:
+def _duplicate_key_error(key: object, line: int) -> str:
     return f"line {line}: the key {quoted(key)} appears twice; remove one of them"
 
 
@@ -151,7 +151,7 @@ def _require_unique(pairs: list[tuple[yaml.Node, yaml.Node]]) -> None:
     for key, _ in pairs:
         if isinstance(key, yaml.ScalarNode):
             if (key.tag, key.value) in seen:
-                raise ManifestError(_twice(key.value, key.start_mark.line + 1))
+                raise ManifestError(_duplicate_key_error(key.value, key.start_mark.line + 1))
             seen.add((key.tag, key.value))
 
 

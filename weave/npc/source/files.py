@@ -47,7 +47,7 @@ _CHANGES_OTHERS = (
 """The fields with which a Kustomization modifies other files."""
 
 
-def place_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[ObjectKey]) -> str:
+def file_for(files: Mapping[str, Set[ObjectKey]], name: str, objects: Set[ObjectKey]) -> str:
     """Return the policy file in which to save `objects`: the file that already defines any of them, or else `name`.
 
     Raise `LocalError` if overwriting that file would delete other objects, or if several files define the objects.
@@ -135,7 +135,7 @@ class _Reader:
         read = reader_of(value)
         if read is None:
             return
-        value = self._placed(value)
+        value = self._with_namespace(value)
         identity = identify(value)
         require_bounded(value, str(identity))
         _require_json(value)
@@ -143,7 +143,7 @@ class _Reader:
             self.notes.append(f"{identity} is defined twice; the last definition is used")
         self.objects[identity] = FileObject(value, read(value))
 
-    def _placed(self, value: Mapping[str, object]) -> Mapping[str, object]:
+    def _with_namespace(self, value: Mapping[str, object]) -> Mapping[str, object]:
         """Return the object with the reader's default namespace, if the object is namespaced and sets no namespace."""
         metadata = value.get("metadata")
         if (
@@ -168,19 +168,20 @@ def merge(files: Mapping[str, FileContents]) -> FileContents:
             replace(identity, name=identity.name or place): f"{place}: {fault}"
             for identity, fault in contents.faults.items()
         }
-        for identity, one in contents.objects.items():
+        for identity, file_object in contents.objects.items():
             known = objects.get(identity)
-            if known is not None and known.original != one.original:
+            if known is not None and known.original != file_object.original:
                 notes.append(f"{identity} is in {places[identity]} and in {place}; the one in {place} is used")
-            objects[identity], places[identity] = one, place
+            objects[identity] = file_object
+            places[identity] = place
     return FileContents(objects, faults, notes)
 
 
 def _objects_of(document: object, kind: str = "", version: object = None) -> Iterator[Mapping[str, object]]:
     """Yield the objects of a document, expanding lists. Items of a typed list, such as a PodList, may omit `kind`."""
     if isinstance(document, list):
-        for item in document:
-            yield from _objects_of(item, kind, version)
+        for element in document:
+            yield from _objects_of(element, kind, version)
     elif isinstance(document, Mapping):
         own = document.get("kind")
         if isinstance(document.get("items"), list) and (own is None or str(own).endswith("List")):

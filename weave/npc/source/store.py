@@ -28,8 +28,8 @@ class ObjectKey:
     name: str
 
     def __str__(self) -> str:
-        place = f"{self.namespace}/" if self.namespace else ""
-        return f"{self.kind} {place}{self.name}"
+        attribute = f"{self.namespace}/" if self.namespace else ""
+        return f"{self.kind} {attribute}{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +136,8 @@ class PolicyStore:
                     self.refused.pop(identity, None)
                     matters = self._forget(identity) or matters
                 case SourceSynced():
-                    matters, self.synced = matters or not self.synced, True
+                    matters = matters or not self.synced
+                    self.synced = True
                 case SourceState():
                     matters = matters or change.knows_services != self.state.knows_services
                     self.state = change
@@ -162,7 +163,8 @@ class PolicyStore:
         yield from self.refused.items()
 
     def _change(self, change: ObjectChanged) -> bool:
-        identity, value = change.identity, change.value
+        identity = change.identity
+        value = change.value
         if value is None:
             self.refused[identity] = change.problem
             return self._forget(identity)
@@ -189,12 +191,12 @@ class PolicyStore:
         parts: dict[str, Any] = {}
         for identity, former in self._pending.items():
             desired = dict(_places_of(identity, self.values.get(identity)))
-            for place, key in {**dict(_places_of(identity, former)), **desired}:
-                if place not in parts:
-                    parts[place] = dict(getattr(old, place))
-                part = parts[place]
-                if (place, key) in desired:
-                    part[key] = desired[place, key]
+            for attribute, key in {**dict(_places_of(identity, former)), **desired}:
+                if attribute not in parts:
+                    parts[attribute] = dict(getattr(old, attribute))
+                part = parts[attribute]
+                if (attribute, key) in desired:
+                    part[key] = desired[attribute, key]
                 else:
                     part.pop(key, None)
         return replace(old, **parts)

@@ -11,7 +11,7 @@ from store import MemoryStore
 from weave.addresses import IPAddress, IPInterface, parse_interface
 from weave.api.address_request import AddressRequest, AnyInSubnet
 from weave.api.errors import Conflict, NotFound
-from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, Lease, Leases, namespace_at
+from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, IpamLease, Leases, namespace_at
 
 ADDRESS = parse_interface("10.32.0.5/12")
 
@@ -21,7 +21,7 @@ class FakeAddressing:
         self.held: dict[str, IPInterface] = {}
         self.is_full = False
 
-    async def fulfil(self, ident: str, request: AddressRequest) -> IPInterface:
+    async def allocate(self, ident: str, request: AddressRequest) -> IPInterface:
         if self.is_full:
             raise Conflict("no address is free")
         return self.held.setdefault(ident, ADDRESS)
@@ -31,8 +31,8 @@ class FakeAddressing:
             raise NotFound(f"{ident} holds nothing")
 
 
-def lease(netns: Path) -> Lease:
-    return Lease("c1", "eth0", "pods", str(netns), namespace_at(str(netns)))
+def lease(netns: Path) -> IpamLease:
+    return IpamLease("c1", "eth0", "pods", str(netns), namespace_at(str(netns)))
 
 
 async def test_a_lease_ends_some_time_after_its_namespace(tmp_path: Path, autojump_clock: MockClock) -> None:

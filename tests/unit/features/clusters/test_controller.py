@@ -67,11 +67,11 @@ class Host:
     ) -> None:
         self.mesh = mesh = make_service(nickname)
         mesh.join_settings.subscribe(JoinSettings("", (), {}).encode)
-        self.me, store = mesh.core._me.name, MemoryStore()
+        self.me, store = mesh.core._local_peer.name, MemoryStore()
         self.inter = InterClusterService(
             mesh,
             MeshCore(
-                me=mesh.core._me,
+                local_peer=mesh.core._local_peer,
                 signer=mesh._identity,
                 verifier=KeyVerifier(),
                 config=CONFIG,

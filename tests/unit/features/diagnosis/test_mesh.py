@@ -130,7 +130,7 @@ def left(reported: Report) -> None:
 def cloned(reported: Report) -> None:
     """Router, connections and allocator say it, each in its words."""
     reported["Router"]["Warnings"].append("another machine runs with the key of this peer (x); stop the copy")
-    reported["Router"]["Connections"].append(failure("10.0.0.3", Reason.CLONED_IDENTITY.sentence))
+    reported["Router"]["Connections"].append(failure("10.0.0.3", Reason.CLONED_IDENTITY.message))
     assert reported["IPAM"] is not None
     reported["IPAM"]["Status"] = "conflict: another machine runs with the key of this peer and owns the same addresses"
 
@@ -275,14 +275,14 @@ def test_a_single_host_is_not_isolated_by_refusing_another_host(reason: Reason, 
     reported = healthy()
     router = reported["Router"]
     reported["Links"], router["Peers"] = [], [peer for peer in router["Peers"] if peer["Name"] != YOU]
-    router["Connections"] = [{**failure("10.0.0.9:6783", reason.sentence), "Outbound": outbound}]
+    router["Connections"] = [{**failure("10.0.0.9:6783", reason.message), "Outbound": outbound}]
     assert [item["State"] for item in mesh_findings(reported)] == [state]
 
 
 def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
     reported = healthy()
     alone(reported)
-    reported["Router"]["Connections"] = [{**failure("10.0.0.9:40000", Reason.REVOKED.sentence), "Outbound": False}]
+    reported["Router"]["Connections"] = [{**failure("10.0.0.9:40000", Reason.REVOKED.message), "Outbound": False}]
     assert found(reported) == [
         "broken mesh: this host cannot reach any peer; check that the other routers are running "
         "and that TCP 6783 is open"
@@ -291,5 +291,5 @@ def test_a_revoked_host_is_not_the_cause_of_isolation() -> None:
 
 def test_a_peer_list_may_include_the_local_host() -> None:
     reported = healthy()
-    reported["Router"]["Connections"].append(failure("10.0.0.1", Reason.SELF_CONNECTION.sentence))
+    reported["Router"]["Connections"].append(failure("10.0.0.1", Reason.SELF_CONNECTION.message))
     assert found(reported) == []

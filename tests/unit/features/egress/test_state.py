@@ -8,7 +8,7 @@ import pytest
 from weave.addresses import IPAddress
 from weave.api.egress import LABEL, EgressRule, egress_rule
 from weave.api.vip import OwnerPolicy
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, Versioned
 from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import decode_rule, encode_rule
@@ -88,7 +88,7 @@ def test_with_an_invalid_label_there_is_no_egress_ip() -> None:
 
 
 def test_a_host_is_no_container() -> None:
-    bridge = Endpoint("02:00:00:00:00:01", (ip_interface("10.32.0.1/12"),), EXPOSE_IDENT, "", H1)
+    bridge = Endpoint("02:00:00:00:00:01", (ip_interface("10.32.0.1/12"),), EXPOSE_OWNER_ID, "", H1)
     assert clients([egress_rule(str(FIXED), ["10.32.0.0/12"])], [bridge]) == []
 
 

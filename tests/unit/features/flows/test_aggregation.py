@@ -6,7 +6,7 @@ import pytest
 
 from weave.addresses import IPAddress
 from weave.api.report import EndpointReport
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNames
 from weave.features.flows.ruleset import TCP, UDP
@@ -45,7 +45,7 @@ NAMES = {WEB: ["web.weave.local."]}
 @pytest.fixture
 def ends() -> EndpointNames:
     made = EndpointNames([ip_network("10.32.0.0/12")], "weave.local.", lambda address: NAMES.get(str(address), []))
-    publish(made, [endpoint("a" * 64, WEB), endpoint("b" * 64, DB), endpoint(EXPOSE_IDENT, HOST)])
+    publish(made, [endpoint("a" * 64, WEB), endpoint("b" * 64, DB), endpoint(EXPOSE_OWNER_ID, HOST)])
     return made
 
 

@@ -138,14 +138,14 @@ async def test_the_password_reaches_all_hosts_except_the_revoked_relay_and_the_h
     a, b, c, x, y = map(Host, "abcxy")
     async with network((b, a), (c, b), (x, a), (x, c), (y, x)):
         b.mesh.invitations.open("t" * 32, trio.current_time())
-        connections = [view.conn for view in b.mesh.core.connections()]
+        connections = [view.connection_id for view in b.mesh.core.connections()]
         report = await a.revocations.revoke({a.revocations.resolve("x")})
         assert [nicknames(report, key) for key in report] == ["x", "abc", "y", "", "", ""]
         assert a.password == b.password == c.password != OLD == x.password == y.password
         assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
         assert (c.tunnel_psks, c.removals) == ((stretch(a.password),), 1)
         assert b.mesh.invitations.keys(trio.current_time()) == ()
-        assert [view.conn for view in b.mesh.core.connections()] == connections
+        assert [view.connection_id for view in b.mesh.core.connections()] == connections
 
 
 async def test_after_a_restart_with_the_old_password_only_the_new_password_admits_a_host() -> None:

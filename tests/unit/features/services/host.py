@@ -43,7 +43,7 @@ class Addresses:
     def expand(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
         return requests
 
-    async def fulfil(self, owner_id: str, request: AddressRequest) -> IPInterface:
+    async def allocate(self, owner_id: str, request: AddressRequest) -> IPInterface:
         self._count += 1
         is_specific = isinstance(request, SpecificAddress)
         address = request.interface if is_specific else parse_interface(f"10.32.1.{self._count}/12")

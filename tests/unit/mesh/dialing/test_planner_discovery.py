@@ -17,7 +17,7 @@ MANY = range(100, 200)
 
 
 def planner(*, me: int = 1, **config: int) -> Planner:
-    return Planner(me=name(me), rng=Random(1), config=PlannerConfig(discovery=True, **config))
+    return Planner(local_peer=name(me), rng=Random(1), config=PlannerConfig(discovery=True, **config))
 
 
 def number(peer: PeerName) -> int:

@@ -25,7 +25,7 @@ class Driver:
 
     def __init__(self, discovery: bool) -> None:
         config = PlannerConfig(discovery=discovery, parallel_dials=PARALLEL, conn_limit=LIMIT)
-        self.planner = Planner(me=name(20), rng=Random(1), config=config)
+        self.planner = Planner(local_peer=name(20), rng=Random(1), config=config)
         self.now = 0.0
         self.conn = 0
         self.flying: list[str] = []

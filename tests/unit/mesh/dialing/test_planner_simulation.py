@@ -29,7 +29,7 @@ class World:
 
     def start(self, number: int) -> None:
         config = PlannerConfig()
-        self.planners[number] = Planner(me=name(number), rng=Random(self.rng.random()), config=config)
+        self.planners[number] = Planner(local_peer=name(number), rng=Random(self.rng.random()), config=config)
         if number:
             self.planners[number].add_targets([address(0)], self.now)
 

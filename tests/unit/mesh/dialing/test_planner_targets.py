@@ -21,7 +21,7 @@ KEY = "10.0.0.2:6783"
 
 def planner(*, me: int = 1, seed: int = 1, **config: bool | int) -> Planner:
     settings = PlannerConfig(**{"discovery": False, **config})  # type: ignore[arg-type]
-    return Planner(me=name(me), rng=Random(seed), config=settings)
+    return Planner(local_peer=name(me), rng=Random(seed), config=settings)
 
 
 def with_target(*addresses: str) -> Planner:
@@ -242,7 +242,7 @@ def test_reason_is_kept_short() -> None:
 
 
 def test_no_handshake_refusal_is_truncated() -> None:
-    longest = max(Reason, key=lambda reason: len(reason.sentence))
+    longest = max(Reason, key=lambda reason: len(reason.message))
     text = str(HandshakeRefused(longest, f"reported by the other end: {'x' * MAX_DETAIL_CHARACTERS}"))
     one = with_target()
     one.plan(0.0)

@@ -1,11 +1,11 @@
 from math import inf
 from random import Random
 
-from weave.mesh.dialing.planner import SURPLUS_AFTER_S, SURPLUS_INTERVAL_S, Surplus
+from weave.mesh.dialing.planner import SURPLUS_AFTER_S, SURPLUS_INTERVAL_S, SurplusConnections
 
 
 def test_nothing_is_closed_before_it_was_unwanted_for_long() -> None:
-    surplus = Surplus(Random(1))
+    surplus = SurplusConnections(Random(1))
     assert surplus.next_close_at() == inf
     surplus.review([7], 100.0)
     assert surplus.take(100.0 + SURPLUS_AFTER_S - 0.1) == ()
@@ -13,7 +13,7 @@ def test_nothing_is_closed_before_it_was_unwanted_for_long() -> None:
 
 
 def test_needed_connection_resets_its_surplus_timer() -> None:
-    surplus = Surplus(Random(1))
+    surplus = SurplusConnections(Random(1))
     surplus.review([7], 0.0)
     surplus.review([], 20.0)
     surplus.review([7], 21.0)
@@ -21,7 +21,7 @@ def test_needed_connection_resets_its_surplus_timer() -> None:
 
 
 def test_closures_are_spaced_and_the_longest_unwanted_goes_first() -> None:
-    surplus = Surplus(Random(1))
+    surplus = SurplusConnections(Random(1))
     surplus.review([9], 0.0)
     surplus.review([9, 3, 5], 1.0)
     assert surplus.take(100.0) == (9,)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from weave.mesh.handshake.exchange import Established, Handshake, HandshakeRefused, Hello, Reason
-from weave.mesh.handshake.framing import Session
+from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity
 from weave.noise.cipher_state import CipherState
@@ -117,10 +117,10 @@ def reasons(seen: Transcript) -> tuple[Reason | None, Reason | None]:
     return tuple(o.reason if isinstance(o, HandshakeRefused) else None for o in (seen.initiator, seen.responder))  # type: ignore[return-value]
 
 
-def session_pair() -> tuple[Session, Session]:
+def session_pair() -> tuple[NoiseSession, NoiseSession]:
     """Return two ends of an established connection, without the handshake."""
     one, two = secret("one"), secret("two")
     return (
-        Session(CipherState(AES_GCM, one), CipherState(AES_GCM, two)),
-        Session(CipherState(AES_GCM, two), CipherState(AES_GCM, one)),
+        NoiseSession(CipherState(AES_GCM, one), CipherState(AES_GCM, two)),
+        NoiseSession(CipherState(AES_GCM, two), CipherState(AES_GCM, one)),
     )

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.unit.mesh.handshake.pairs import secret, session_pair
 from weave.errors import LocalError
 from weave.mesh.handshake import framing
-from weave.mesh.handshake.framing import MAX_PIECE_BYTES, FramingError, Session
+from weave.mesh.handshake.framing import MAX_PIECE_BYTES, FramingError, NoiseSession
 from weave.noise.cipher_state import CipherState
 from weave.noise.protocol import AES_GCM
 from weave.wire import MAX_MESSAGE_BYTES
@@ -28,7 +28,7 @@ def sealed_by_hand(*plaintexts: bytes) -> bytes:
 def test_messages_of_every_size_arrive(size: int) -> None:
     here, there = session_pair()
     message = bytes(size)
-    records = here.seal(message)
+    records = here.encrypt(message)
     assert there.receive(records) == [message]
     overhead = (max(size, 1) + MAX_PIECE_BYTES - 1) // MAX_PIECE_BYTES * 19
     assert len(records) == size + overhead
@@ -37,8 +37,8 @@ def test_messages_of_every_size_arrive(size: int) -> None:
 def test_too_long_a_message_is_the_callers_fault() -> None:
     here, there = session_pair()
     with pytest.raises(LocalError):
-        here.seal(bytes(MAX_MESSAGE_BYTES + 1))
-    assert there.receive(here.seal(b"still fine")) == [b"still fine"]
+        here.encrypt(bytes(MAX_MESSAGE_BYTES + 1))
+    assert there.receive(here.encrypt(b"still fine")) == [b"still fine"]
 
 
 @given(st.lists(st.binary(max_size=40), max_size=12), st.integers(1, 60), st.booleans())
@@ -47,7 +47,7 @@ def test_pieces_of_the_stream_do_not_matter(messages: list[bytes], size: int, ba
     here, there = session_pair()
     if backwards:
         here, there = there, here
-    stream = b"".join(map(here.seal, messages))
+    stream = b"".join(map(here.encrypt, messages))
     received = [m for at in range(0, len(stream), size) for m in there.receive(stream[at : at + size])]
     assert received == messages
 
@@ -56,7 +56,7 @@ def test_pieces_of_the_stream_do_not_matter(messages: list[bytes], size: int, ba
 def test_byte_at_a_time_over_two_records() -> None:
     here, there = session_pair()
     message = bytes(range(256)) * 280
-    stream = here.seal(message)
+    stream = here.encrypt(message)
     *early, last = [there.receive(stream[at : at + 1]) for at in range(len(stream))]
     assert not any(early)
     assert last == [message]
@@ -64,7 +64,7 @@ def test_byte_at_a_time_over_two_records() -> None:
 
 def test_truncated_stream_waits() -> None:
     here, there = session_pair()
-    stream = here.seal(b"one") + here.seal(b"two")
+    stream = here.encrypt(b"one") + here.encrypt(b"two")
     for cut in range(len(stream)):
         here, there = session_pair()
         assert there.receive(stream[:cut]) + there.receive(stream[cut:]) == [b"one", b"two"]
@@ -72,7 +72,7 @@ def test_truncated_stream_waits() -> None:
 
 def test_flipped_bit_anywhere_delivers_nothing_false() -> None:
     here, _ = session_pair()
-    stream = here.seal(b"one") + here.seal(b"two")
+    stream = here.encrypt(b"one") + here.encrypt(b"two")
     for offset in range(len(stream)):
         _, there = session_pair()
         flipped = bytearray(stream)
@@ -89,7 +89,7 @@ def test_flipped_bit_anywhere_delivers_nothing_false() -> None:
 
 def record(number: int) -> bytes:
     here, _ = session_pair()
-    return [here.seal(b"%d" % index) for index in range(number + 1)][-1]
+    return [here.encrypt(b"%d" % index) for index in range(number + 1)][-1]
 
 
 @pytest.mark.parametrize("order", [(0, 0), (1,), (1, 0), (0, 2)], ids=str)
@@ -104,7 +104,7 @@ def test_replayed_skipped_or_reordered_records_break_the_session(order: tuple[in
 def test_own_records_reflected_break_the_session() -> None:
     here, _ = session_pair()
     with pytest.raises(FramingError):
-        here.receive(here.seal(b"mine"))
+        here.receive(here.encrypt(b"mine"))
 
 
 BAD = {
@@ -149,10 +149,10 @@ def test_keys_change_on_both_ends_at_the_same_record(monkeypatch: pytest.MonkeyP
     same_key = []
     for number in range(10):
         message = b"%d" % number
-        sealed = here.seal(message)
+        sealed = here.encrypt(message)
         same_key.append(sealed[2:] == plain.encrypt(b"\0" + message))
         assert there.receive(sealed) == [message]
-        assert here.receive(there.seal(message)) == [message]
+        assert here.receive(there.encrypt(message)) == [message]
     assert same_key == [True] * 3 + [False] * 7
 
 
@@ -160,7 +160,7 @@ def test_keys_change_on_both_ends_at_the_same_record(monkeypatch: pytest.MonkeyP
 def test_chunk_of_many_small_records_costs_linear_time() -> None:
     def cost(count: int) -> float:
         here, there = session_pair()
-        chunk = b"".join(here.seal(b"x") for _ in range(count))
+        chunk = b"".join(here.encrypt(b"x") for _ in range(count))
         start = time.thread_time()
         assert len(there.receive(chunk)) == count
         return time.thread_time() - start
@@ -171,5 +171,5 @@ def test_chunk_of_many_small_records_costs_linear_time() -> None:
 
 def test_representation_hides_keys() -> None:
     here, _ = session_pair()
-    assert isinstance(here, Session)
+    assert isinstance(here, NoiseSession)
     assert secret("one").hex() not in repr(here)

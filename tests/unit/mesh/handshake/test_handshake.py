@@ -22,8 +22,8 @@ def test_two_ends_learn_each_other_and_talk(size: int | None) -> None:
     here, there = established(*PLAIN, size)
     assert here.hello == End(BOB).hello()
     assert there.hello == End(ALICE).hello()
-    assert there.session.receive(here.session.seal(b"ping")) == [b"ping"]
-    assert here.session.receive(there.session.seal(b"pong")) == [b"pong"]
+    assert there.session.receive(here.session.encrypt(b"ping")) == [b"ping"]
+    assert here.session.receive(there.session.encrypt(b"pong")) == [b"pong"]
     assert (here.leftover, there.leftover, here.protocol, there.protocol) == (b"", b"", 3, 3)
 
 
@@ -36,7 +36,7 @@ def test_what_follows_the_last_record_is_left_over() -> None:
     reply = initiator.receive(responder.receive(initiator.start()))
     verdict = responder.receive(reply)
     assert responder.established is not None
-    early = responder.established.session.seal(b"early")
+    early = responder.established.session.encrypt(b"early")
     assert initiator.receive(verdict + early) == b""
     assert initiator.established is not None
     assert initiator.established.session.receive(initiator.established.leftover) == [b"early"]
@@ -143,7 +143,7 @@ def test_newer_version_with_unknown_fields_connects() -> None:
     newer = End(BOB, versions=(3, 4), features={"zstd": True, "shard": [1, {"of": 3}]})
     here, there = established(End(ALICE), newer)
     assert dict(here.hello.features) == {"shard": [1, {"of": 3}], "zstd": True}
-    assert here.session.receive(there.session.seal(b"x")) == [b"x"]
+    assert here.session.receive(there.session.encrypt(b"x")) == [b"x"]
 
 
 def test_downgrade_of_the_responder_is_noticed() -> None:

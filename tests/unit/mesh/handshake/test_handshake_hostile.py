@@ -155,5 +155,5 @@ def test_codes_are_unique_and_sentences_readable() -> None:
     for reason in Reason:
         assert Reason.from_code(reason.code) is reason
         assert reason.mirrored.mirrored is reason
-        assert reason.sentence.isprintable()
-        assert "weave reset" not in reason.sentence, "it gives away ranges, which may be those of the other machine"
+        assert reason.message.isprintable()
+        assert "weave reset" not in reason.message, "it gives away ranges, which may be those of the other machine"

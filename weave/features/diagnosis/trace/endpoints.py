@@ -28,7 +28,7 @@ from weave.api.services import ServiceReport, find_service
 from weave.api.text.names import is_in_cluster, why_no_endpoint
 from weave.api.trace import TraceEndpointReport
 from weave.api.virtual_servers import VirtualServer
-from weave.controllers.containers.addresses import EXPOSE_IDENT
+from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.errors import LocalError
 from weave.features.diagnosis.findings.containers import container_name
 from weave.features.diagnosis.findings.host import lan_hosts
@@ -73,7 +73,7 @@ class TraceEndpoint:
     @property
     def is_host(self) -> bool:
         """Return whether the address belongs to a host rather than a container."""
-        return self.record is not None and self.record["ContainerID"] == EXPOSE_IDENT
+        return self.record is not None and self.record["ContainerID"] == EXPOSE_OWNER_ID
 
     @property
     def is_local(self) -> bool:
@@ -217,7 +217,7 @@ def bridge_of(report: Report, host: str, neighbour: TraceEndpoint) -> TraceEndpo
     found = [
         (neighbour.address not in address.network, TraceEndpoint(host, address.ip, row))
         for row in report["Endpoints"]
-        if row["ContainerID"] == EXPOSE_IDENT and row["NickName"] == host
+        if row["ContainerID"] == EXPOSE_OWNER_ID and row["NickName"] == host
         for address in map(ip_interface, row["Addresses"])
         if address.version == neighbour.address.version
     ]
@@ -301,7 +301,7 @@ def _by_address(report: Report, arg: str) -> Iterator[TraceEndpoint]:
 def _by_host(report: Report, arg: str) -> Iterator[TraceEndpoint]:
     for row in report["Endpoints"]:
         is_meant = row["Local"] if arg == THIS_HOST else arg in (row["Peer"], row["NickName"])
-        if row["ContainerID"] == EXPOSE_IDENT and is_meant:
+        if row["ContainerID"] == EXPOSE_OWNER_ID and is_meant:
             yield from _endpoints_of(arg, row)
             return
     if arg == THIS_HOST:

@@ -73,7 +73,7 @@ def decode_request(body: Mapping[str, object]) -> TraceRequest:
     """Decode a peer's trace request; raise `WireError` if it is invalid."""
     address, port = expect_list(body.get("e") or [None, 0], "a frontend", size=2)
     flow = Flow(
-        expect_str(body.get("p", "tcp"), "a protocol", most=MAX_NAME),
+        expect_str(body.get("p", "tcp"), "a protocol", max_len=MAX_NAME),
         expect_int(body.get("n", 0), "a port", high=MAX_PORT),
         expect_bool(body.get("c", False), "whether a port was chosen"),
         expect_bool(body.get("b", False), "whether it is a reply"),
@@ -84,7 +84,7 @@ def decode_request(body: Mapping[str, object]) -> TraceRequest:
         None if address is None else (decode_address(address), expect_int(port, "a port", high=MAX_PORT)),
     )
     one, other = expect_list(body.get("w", ["", ""]), "two names", size=2)
-    args = expect_str(one, "a name", most=MAX_TEXT), expect_str(other, "a name", most=MAX_TEXT)
+    args = expect_str(one, "a name", max_len=MAX_TEXT), expect_str(other, "a name", max_len=MAX_TEXT)
     return TraceRequest(decode_address(body.get("f")), decode_address(body.get("t")), flow, args)
 
 
@@ -110,7 +110,7 @@ def _plain_fields(step: StepReport) -> Plain:
 
 def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
     """Decode the steps of a peer's response; raise `WireError` if they are invalid."""
-    rows = expect_list(body.get("s"), "steps", most=MAX_STEPS)
+    rows = expect_list(body.get("s"), "steps", max_len=MAX_STEPS)
     fields = expect_list(body.get("d", [[]] * len(rows)), "parts of steps", size=len(rows))
     return [_step(*columns) for columns in zip(rows, fields, _codes(body, len(rows)), strict=True)]
 
@@ -118,7 +118,7 @@ def decode_steps(body: Mapping[str, object]) -> list[StepReport]:
 def _codes(body: Mapping[str, object], count: int, key: str = "k") -> list[str]:
     """Decode the codes of `count` results. The codes are empty if an older router sent the message."""
     listed = expect_list(body.get(key, [""] * count), "codes", size=count)
-    return [expect_str(code, "a code", most=MAX_CODE) for code in listed]
+    return [expect_str(code, "a code", max_len=MAX_CODE) for code in listed]
 
 
 def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
@@ -142,7 +142,7 @@ def encode_packets(packets: Sequence[PacketsReport]) -> Mapping[str, Plain]:
 
 def decode_packets(body: Mapping[str, object]) -> list[PacketsReport]:
     """Decode the packet counts of another router; raise `WireError` if they are invalid."""
-    rows = expect_list(body.get("v"), "packets", most=MAX_FLOWS)
+    rows = expect_list(body.get("v"), "packets", max_len=MAX_FLOWS)
     fields = expect_list(body.get("x", [[]] * len(rows)), "parts of verdicts", size=len(rows))
     return [_counted(*columns) for columns in zip(rows, fields, _codes(body, len(rows), "y"), strict=True)]
 
@@ -176,22 +176,24 @@ def encode_findings(findings: Sequence[FindingReport], *, structured: bool) -> M
 def decode_findings(body: Mapping[str, object], host: str) -> list[FindingReport]:
     """Decode the findings of another host; raise `WireError` if they are invalid."""
     if "g" not in body:
-        return [_found_as_text(row, host) for row in expect_list(body.get("f"), "findings", most=MAX_FINDINGS)]
-    rows = expect_list(body["g"], "findings", most=MAX_FINDINGS)
+        return [_found_as_text(row, host) for row in expect_list(body.get("f"), "findings", max_len=MAX_FINDINGS)]
+    rows = expect_list(body["g"], "findings", max_len=MAX_FINDINGS)
     found = [_found(row, host, code) for row, code in zip(rows, _codes(body, len(rows)), strict=True)]
-    for row in expect_list(body.get("c", []), "containers", most=len(found)):
+    for row in expect_list(body.get("c", []), "containers", max_len=len(found)):
         number, container_id, name = expect_list(row, "a container", size=3)
         found[expect_int(number, "the index of a finding", high=len(found) - 1)]["Container"] = {
-            "ID": expect_str(container_id, "a container id", most=MAX_TEXT),
-            "Name": expect_str(name, "a name", most=MAX_TEXT),
+            "ID": expect_str(container_id, "a container id", max_len=MAX_TEXT),
+            "Name": expect_str(name, "a name", max_len=MAX_TEXT),
         }
     return found
 
 
 def _found(value: object, host: str, code: str) -> FindingReport:
     raw, raw_subject, *texts = expect_list(value, "a finding", size=7)
-    cause, remedy, command, seen, other = (expect_str(text, "the text of a finding", most=MAX_TEXT) for text in texts)
-    subject = expect_str(raw_subject, "a subject", most=MAX_NAME)
+    cause, remedy, command, seen, other = (
+        expect_str(text, "the text of a finding", max_len=MAX_TEXT) for text in texts
+    )
+    subject = expect_str(raw_subject, "a subject", max_len=MAX_NAME)
     return finding(
         _one_of(LABELS, raw, "finding severity"),
         subject,
@@ -209,9 +211,9 @@ def _found_as_text(value: object, host: str) -> FindingReport:
     raw, subject, _, text = expect_list(value, "a finding", size=4)
     return read_finding(
         _one_of(LABELS, raw, "finding severity"),
-        expect_str(subject, "a subject", most=MAX_NAME),
+        expect_str(subject, "a subject", max_len=MAX_NAME),
         host,
-        expect_str(text, "the text of a finding", most=MAX_TEXT),
+        expect_str(text, "the text of a finding", max_len=MAX_TEXT),
     )
 
 
@@ -224,11 +226,11 @@ def _one_of(choices: Collection[T], raw: object, what: str) -> T:
 def _counted(value: object, fields: object, code: str) -> PacketsReport:
     flow, sent, answered, rtt_us, hops, verdict = expect_list(value, "packets of one flow", size=6)
     return {
-        "Flow": expect_str(flow, "a flow", most=MAX_NAME),
+        "Flow": expect_str(flow, "a flow", max_len=MAX_NAME),
         "Sent": expect_int(sent, "a number of packets"),
         "Answered": expect_int(answered, "a number of answers"),
         "RTTms": None if rtt_us is None else expect_int(rtt_us, "a time") / 1000,
-        "Hops": [decode_hop(row) for row in expect_list(hops, "hops", most=MAX_HOPS)],
+        "Hops": [decode_hop(row) for row in expect_list(hops, "hops", max_len=MAX_HOPS)],
         "Verdict": _step(verdict, fields, code),
     }
 
@@ -250,7 +252,7 @@ def decode_settings(body: Mapping[str, object]) -> SharedSettings | None:
     default_routes = None
     if body.get("r") is not None:
         default_routes = frozenset(
-            expect_int(version, "an IP version") for version in expect_list(body["r"], "IP versions", most=2)
+            expect_int(version, "an IP version") for version in expect_list(body["r"], "IP versions", max_len=2)
         )
     return SharedSettings(
         expect_int(port, "a port", high=MAX_PORT),
@@ -262,14 +264,14 @@ def decode_settings(body: Mapping[str, object]) -> SharedSettings | None:
 
 
 def _macs(value: object, max_count: int) -> tuple[str, ...]:
-    return tuple(expect_str(mac, "a MAC", most=17) for mac in expect_list(value, "MACs", most=max_count))
+    return tuple(expect_str(mac, "a MAC", max_len=17) for mac in expect_list(value, "MACs", max_len=max_count))
 
 
 def decode_ports(value: object) -> list[tuple[str, int]]:
     """Decode the open ports of another host as protocol and port; raise `WireError` if they are invalid."""
-    pairs = [expect_list(row, "a port", size=2) for row in expect_list(value, "ports", most=MAX_PORTS)]
+    pairs = [expect_list(row, "a port", size=2) for row in expect_list(value, "ports", max_len=MAX_PORTS)]
     return [
-        (expect_str(protocol, "a protocol", most=MAX_NAME), expect_int(port, "a port", low=1, high=MAX_PORT))
+        (expect_str(protocol, "a protocol", max_len=MAX_NAME), expect_int(port, "a port", low=1, high=MAX_PORT))
         for protocol, port in pairs
     ]
 
@@ -287,7 +289,7 @@ def decode_hop(value: object) -> HopReport:
 
 def decode_address(value: object) -> IPAddress:
     """Decode an address."""
-    packed = expect_bytes(value, "an address", most=16)
+    packed = expect_bytes(value, "an address", max_len=16)
     if len(packed) not in (4, 16):
         raise WireError(f"invalid address: {len(packed)} bytes, expected 4 or 16")
     return ip_address(packed)
@@ -298,13 +300,13 @@ def _step(value: object, fields: object, code: str) -> StepReport:
     state = _one_of(SYMBOLS, raw, "trace step state")
     found: StepReport = {
         "Code": code,
-        "Step": expect_str(name, "the name of a step", most=MAX_NAME),
+        "Step": expect_str(name, "the name of a step", max_len=MAX_NAME),
         "State": state,
-        "Text": expect_str(text, "the text of a step", most=MAX_TEXT),
+        "Text": expect_str(text, "the text of a step", max_len=MAX_TEXT),
     }
     if fields != []:
         cause, remedy, command, seen = (
-            expect_str(expression, "a part of a step", most=MAX_TEXT)
+            expect_str(expression, "a part of a step", max_len=MAX_TEXT)
             for expression in expect_list(fields, "the parts of a step", size=4)
         )
         found |= {"Cause": cause, "Remedy": remedy, "Command": command, "Seen": seen, "Safe": False}

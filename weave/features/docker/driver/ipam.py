@@ -200,7 +200,7 @@ class DockerAddresses:
             await self._allocate_static(parse_address(requested), subnet)
             if requested
             else await self._reclaim(start.previous_address, subnet)
-            or await self._address_manager.fulfil(_new_owner(), AnyInSubnet(part))
+            or await self._address_manager.allocate(_new_owner(), AnyInSubnet(part))
         )
         return {"Address": f"{allocated.ip}/{allocated.max_prefixlen if start.is_host_address else subnet.prefixlen}"}
 
@@ -212,7 +212,7 @@ class DockerAddresses:
         return address
 
     async def _allocate_static(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
-        return await self._address_manager.fulfil(
+        return await self._address_manager.allocate(
             _new_owner(), SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}"))
         )
 

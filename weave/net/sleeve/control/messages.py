@@ -142,23 +142,23 @@ def decode(body: bytes) -> Message:
     values = expect_map(unpack(body), "a message")
     match values.get("t"):
         case "keys":
-            psks = expect_list(values.get("psks"), "keys", most=64)
+            psks = expect_list(values.get("psks"), "keys", max_len=64)
             return Keys(
                 expect_bytes(values.get("static"), "a static key", size=KEY_BYTES),
                 tuple(expect_bytes(psk, "a key", size=KEY_BYTES) for psk in psks),
             )
         case "peers":
-            rows = expect_list(values.get("peers"), "peers", most=PEERS_PER_MESSAGE)
+            rows = expect_list(values.get("peers"), "peers", max_len=PEERS_PER_MESSAGE)
             return PeerList(tuple(map(_peer, rows)), is_last=values.get("all") is True)
         case "macs":
-            rows = expect_list(values.get("macs"), "MACs", most=MACS_PER_MESSAGE)
+            rows = expect_list(values.get("macs"), "MACs", max_len=MACS_PER_MESSAGE)
             return MacUpdate(tuple(map(_mac, rows)), replaces_all=values.get("fresh") is True)
         case "quit":
             return Quit()
         case "hello":
             return ProcessInfo(expect_int(values.get("version"), "a version"), expect_int(values.get("pid"), "a pid"))
         case "status":
-            rows = expect_list(values.get("peers"), "peers", most=limits.MAX_PEERS)
+            rows = expect_list(values.get("peers"), "peers", max_len=limits.MAX_PEERS)
             counters = expect_map(values.get("counters"), "counters")
             return Status(
                 tuple(map(_status, rows)),
@@ -223,7 +223,7 @@ def _to_fields(message: Message) -> dict[str, Plain]:
 
 def _peer(row: object) -> PeerConfig:
     values = expect_map(row, "a peer")
-    addresses = expect_list(values.get("at"), "addresses", most=64)
+    addresses = expect_list(values.get("at"), "addresses", max_len=64)
     return PeerConfig(
         expect_str(values.get("name"), "a name"),
         Key(expect_bytes(values.get("key"), "a key", size=KEY_BYTES)),
