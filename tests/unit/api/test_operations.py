@@ -47,6 +47,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("POST", "/service/shop/drain", {}, 400, "the request needs container"),
     ("DELETE", "/service/shop", None, 404, "there is no service shop"),
     ("PUT", "/drain", None, 200, "192.168.1.50"),
+    ("GET", "/drain", None, 200, "Connections"),
     ("DELETE", "/drain", None, 200, "false"),
     ("GET", "/networks", None, 200, "shop_default  10.40.1.0/24  global  h1,h2"),
     ("DELETE", "/networks?force", None, 200, "removed the Docker network shop_default"),

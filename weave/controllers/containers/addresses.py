@@ -16,7 +16,7 @@ from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddre
 from weave.api.errors import Conflict, FeatureOff, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteEndpoints
 from weave.errors import LocalError, WeaveError
-from weave.hooks import Hook
+from weave.hooks import Hook, QueryHook
 from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
 from weave.net import AttachRequest, Datapath, Route
 
@@ -47,6 +47,8 @@ class AddressManager:
         self.bridge: IPInterface | None = None
         """The bridge's own address, once it has one."""
         self.on_bridge_addresses = Hook[[]]()
+        self.find_conflict = QueryHook[[str, IPAddress], str]()
+        """Returns what else uses an IP that an owner claims. IPAM forgets such an IP when its host leaves."""
         self._reserved_owner_ids = {
             EXPOSE_OWNER_ID: "is this host; use `weave expose` and `weave hide`",
             EXTERN_OWNER_ID: "owns DNS names that have no container; use `weave dns-add` and `weave dns-remove`",
@@ -145,6 +147,8 @@ class AddressManager:
                     f"{interface.ip} is in the part of --network-range that is reserved for other clusters; "
                     "choose an address in --ipalloc-range"
                 )
+            if (user := self.find_conflict.first(owner_id, interface.ip)) is not None:
+                raise Conflict(f"{interface.ip} is in use by {user}; choose another address")
             container = "" if owner_id == EXPOSE_OWNER_ID else owner_id.partition("/")[0]
             self._remote_endpoints.refuse_address(container, interface.ip)
 

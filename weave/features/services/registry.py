@@ -60,6 +60,7 @@ class ServiceRegistry:
         self._reserved: Counter[IPAddress] = Counter()
         """The number of services that use each address."""
         self._lock = trio.Lock()
+        address_manager.find_conflict.subscribe(self._find_conflict)
 
     async def add(
         self, spec: ServiceSpec, requests: Sequence[AddressRequest], *, from_label: bool = False
@@ -129,6 +130,13 @@ class ServiceRegistry:
         for address in changed:
             if not self._reserved[address]:
                 del self._reserved[address]
+
+    def _find_conflict(self, owner_id: str, address: IPAddress) -> str | None:
+        """Return the allocation owner of the service that has this IP, unless that service claims the IP itself."""
+        if address not in self._reserved:
+            return None
+        owners = [OWNER_PREFIX + name for name, addresses in self._addresses.items() if address in addresses]
+        return None if owner_id in owners else min(owners)
 
     async def _store(self, service: Service) -> None:
         await self._replica.put(service.spec.name, service)

@@ -24,7 +24,7 @@ from weave.features.services.controller import Services
 from weave.features.services.gossip import BACKENDS, Backend
 from weave.features.services.namespaces import Client
 from weave.features.vip.feature import Vips
-from weave.hooks import Hook
+from weave.hooks import Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -38,6 +38,7 @@ class Addresses:
 
     def __init__(self) -> None:
         self.allocated: dict[str, list[IPInterface]] = {}
+        self.find_conflict = QueryHook()
         self._count = 0
 
     def expand(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
@@ -101,7 +102,9 @@ class Host:
             exposure=exposure,
             containers=SimpleNamespace(attachments=lambda: self.attachments),
             endpoints=self._endpoints,
-            vips=Vips(settings, mesh, ME, store, exposure, synced, self._endpoints),
+            vips=Vips(
+                settings, mesh, ME, store, exposure, synced, self._endpoints, drain_store=store, attachments=list
+            ),
         )
 
     async def start(self, nursery: trio.Nursery) -> None:

@@ -109,6 +109,12 @@ async def test_a_changed_service_keeps_its_ip(host: Host, autojump_clock: MockCl
         await host.services.add(SHOP, [SpecificAddress(parse_interface("10.32.1.9/12"))])
 
 
+async def test_only_its_own_service_may_claim_a_service_ip(host: Host, autojump_clock: MockClock) -> None:
+    [owner_id] = host.addresses.allocated
+    assert host.addresses.find_conflict.first("container", SERVICE_IP) == owner_id
+    assert host.addresses.find_conflict.first(owner_id, SERVICE_IP) is None
+
+
 async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, autojump_clock: MockClock) -> None:
     assert host.reserved[SERVICE_IP]
     await host.services.remove("shop")
