@@ -170,7 +170,7 @@ class Host:
             for client in clients
         }
 
-    async def _load_table(self, netns: Path, _frontends: Assignments, *, is_filled: bool) -> None:
+    async def _load_table(self, netns: Path, content: Assignments, *, is_filled: bool) -> None:
         if self.load_error:
             raise EnvironmentFailure(self.load_error)
         self.loads += 1

@@ -28,7 +28,7 @@ def unique_names(nicknames: Mapping[str, str]) -> dict[str, str]:
     """Return the display name of each peer: its nickname, plus its peer name if the nickname is not unique."""
     count = Counter(nicknames.values())
     return {
-        name: (nickname if count[nickname] == 1 else f"{nickname} ({name})") if nickname else name
+        name: f"{nickname} ({name})" if nickname and count[nickname] > 1 else nickname or name
         for name, nickname in nicknames.items()
     }
 

@@ -274,7 +274,9 @@ def _payload(packet: TracedPacket, field: Json) -> str | int | bool | None:
         return False
     if name == ("sport" if packet.is_reply else "dport"):
         return packet.port
-    return ("echo-reply" if packet.is_reply else "echo-request") if name == "type" else None
+    if name == "type":
+        return "echo-reply" if packet.is_reply else "echo-request"
+    return None
 
 
 def _elements(walk: _Walk, right: Json) -> Sequence[Json]:

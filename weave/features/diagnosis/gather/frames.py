@@ -131,8 +131,12 @@ def read_mark(frame: bytes, probe: ProbeFilter) -> tuple[int, bool] | None:
     )
     if len(body) < 8 or {probe.source.packed, probe.destination.packed}.isdisjoint(addresses):
         return None
-    is_reply = body[0] in (0, 129) if probe.protocol == "icmp" else int.from_bytes(body[:2]) not in probe.marks
-    mark = int.from_bytes(body[4:6] if probe.protocol == "icmp" else body[2:4] if is_reply else body[:2])
+    if probe.protocol == "icmp":
+        is_reply = body[0] in (0, 129)
+        mark = int.from_bytes(body[4:6])
+    else:
+        is_reply = int.from_bytes(body[:2]) not in probe.marks
+        mark = int.from_bytes(body[2:4] if is_reply else body[:2])
     return (mark, is_reply) if mark in probe.marks else None
 
 
