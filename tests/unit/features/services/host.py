@@ -154,6 +154,7 @@ class Host:
         monkeypatch.setattr(tables, "in_each", self._in_each)
         monkeypatch.setattr(tables, "namespace", nullcontext)
         monkeypatch.setattr(tables, "load_table", self._load_table)
+        monkeypatch.setattr(tables, "_delete_table", lambda _netns: trio.lowlevel.checkpoint())
         monkeypatch.setattr(tables, "_adopt", lambda *_: tables._ContainerTable())
         monkeypatch.setattr(tables, "_is_intact", lambda _table, netlink: netlink.container not in self.flushed)
         monkeypatch.setattr(tables, "delete_stale", lambda netlink, _test: self.scanned.append(netlink.container))
