@@ -67,10 +67,13 @@ class AdoptedEntries:
         self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
 
     def drop_outside(self, ranges: Sequence[IPNetwork]) -> None:
-        """Drop the entries of each host that has IPs, but none in these ranges: a host of another cluster."""
+        """Drop the entries of each host that has no IP in these ranges.
+
+        That includes a host without endpoints: leaving a cluster removes its endpoints before the links to its hosts.
+        """
         for destination, endpoints in list(self._entries.items()):
             addresses = [address.ip for endpoint in endpoints for address in endpoint.addresses]
-            if addresses and not any(address in range_ for address in addresses for range_ in ranges):
+            if not any(address in range_ for address in addresses for range_ in ranges):
                 del self._entries[destination]
 
     def deadline(self) -> float:

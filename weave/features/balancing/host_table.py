@@ -37,9 +37,11 @@ class HostTable:
         """The changes that wait for `nft` to load the table."""
         self._is_adopted = False
         self._has_update = False
+        self._is_deleting = False
+        """Whether the last frontend has been removed, but `nft` has not deleted the table yet."""
         self._conntrack = ConntrackCleaner(label, self._stale_test)
         self._managed = ManagedTable(label, (name,), self._desired, impact=impact, conntrack=self._conntrack)
-        self._managed.on_applied.subscribe(self._write_pending)
+        self._managed.on_applied.subscribe(self._on_applied)
         self.reconciler = self._managed.reconciler
 
     @property
@@ -50,7 +52,9 @@ class HostTable:
     @property
     def is_applied(self) -> bool:
         """Return whether the kernel's table includes all changes that were passed to `update`."""
-        return not self._pending and (not self.frontends or self._managed.loaded(self._name) is not None)
+        if self._pending or self._is_deleting:
+            return False
+        return not self.frontends or self._managed.loaded(self._name) is not None
 
     def vips_with_backend(self, addresses: Iterable[IPAddress]) -> frozenset[IPAddress]:
         """Return the frontend IPs that are DNATed to any of these backends; empty if the table is not loaded."""
@@ -123,6 +127,10 @@ class HostTable:
             )
         )
 
+    def _on_applied(self) -> None:
+        self._is_deleting = False
+        self._write_pending()
+
     def _write_pending(self) -> None:
         if not self._pending:
             return
@@ -140,8 +148,10 @@ class HostTable:
         if not self._has_update and not self._is_adopted:
             return None
         if self._needs_load():
+            had_frontends = bool(self.frontends)
             self._content.apply(self._pending)
             self._pending = {}
+            self._is_deleting |= had_frontends and not self.frontends
         return [describe(self._name, self.frontends, is_rootless=is_in_user_namespace())] if self.frontends else []
 
 

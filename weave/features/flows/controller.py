@@ -14,6 +14,8 @@ from weave.features.flows.messages import KIND, decode_flows, decode_query, deco
 from weave.features.services.compatibility import HAS_SERVICES
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.nft.hooks import FLOWS
+from weave.nft.managed import ManagedTable
 from weave.wire import Plain
 
 TOO_OLD = "runs a version that does not count connections; upgrade it"
@@ -57,7 +59,10 @@ class Flows:
         """Collect flows and answer the queries of other routers until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.calls.run)
-            if self._collector is not None:
+            if self._collector is None:
+                unused = ManagedTable("flows", (FLOWS,), tuple, impact="cannot remove the flow counters")
+                await nursery.start(unused.run)
+            else:
                 await nursery.start(self._collector.run)
             task_status.started()
 

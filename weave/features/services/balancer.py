@@ -9,6 +9,7 @@ A reconcile recomputes only the services that have changed, unless the reachable
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 import trio
@@ -179,6 +180,9 @@ class ClientBalancer:
 
     async def _end_stale_connections(self) -> None:
         assert self._inputs is not None
+        for table in (self.host, self.inbound):  # outdated rules would create the deleted conntrack entries again
+            with suppress(WeaveError):  # the reconciler of that table reports the error
+                await table.wait_until_applied()
         destinations = self.backends.take_scan(self._container_addresses, is_complete=self._inputs.is_complete)
         if destinations is None:
             return

@@ -1,6 +1,6 @@
 from collections.abc import Callable
 from dataclasses import replace
-from ipaddress import ip_address, ip_interface
+from ipaddress import ip_address, ip_interface, ip_network
 
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.adopted_entries import ANNOUNCE_S, EXPIRY_S, AdoptedEntries
@@ -88,3 +88,10 @@ def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
     assert left.endpoints(named, matches_none) == [replace(C3, peer=P3)]
     left.drop([P3])
     assert left.remotes(named) == named
+
+
+def test_only_hosts_with_an_ip_of_the_local_cluster_stay_after_it_has_left() -> None:
+    joined = replace(C3, addresses=(ip_interface("10.48.0.3"),))
+    adopted = AdoptedEntries({H2: [C2], H3: [joined], H3 + 1: []}, now=0.0, sleeve={P2: [C2], P3: []})
+    adopted.drop_outside([ip_network("10.32.0.0/15")])
+    assert (adopted.vteps(), adopted.sleeve_peers()) == ([H2], [P2])

@@ -73,6 +73,7 @@ class Host:
         self.scanned: list[str] = []
         """The containers whose untranslated conntrack entries were deleted."""
         self.snapshots: list[Any] = []
+        self.kernel = FakeKernel()
         self._patch(monkeypatch)
         core = SimpleNamespace(
             write_ahead_rows=lambda *_: [], reachable=lambda: {ME, PEER}, nicknames=dict, peers=tuple
@@ -143,8 +144,7 @@ class Host:
         ]
 
     def _patch(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        kernel = FakeKernel()
-        monkeypatch.setattr(managed, "host_nftables", lambda: kernel)
+        monkeypatch.setattr(managed, "host_nftables", lambda: self.kernel)
         monkeypatch.setattr(conntrack, "delete_stale_on_host", lambda _is_stale: None)
         monkeypatch.setattr(local_backends, "check", self._check)
         monkeypatch.setattr(balancer, "in_each", self._in_each)
@@ -154,7 +154,7 @@ class Host:
         monkeypatch.setattr(tables, "in_each", self._in_each)
         monkeypatch.setattr(tables, "namespace", nullcontext)
         monkeypatch.setattr(tables, "load_table", self._load_table)
-        monkeypatch.setattr(tables, "_delete_table", lambda _netns: trio.lowlevel.checkpoint())
+        monkeypatch.setattr(tables, "_delete_table", self._delete_table)
         monkeypatch.setattr(tables, "_adopt", lambda *_: tables._ContainerTable())
         monkeypatch.setattr(tables, "_is_intact", lambda _table, netlink: netlink.container not in self.flushed)
         monkeypatch.setattr(tables, "delete_stale", lambda netlink, _test: self.scanned.append(netlink.container))
@@ -176,3 +176,6 @@ class Host:
             raise EnvironmentFailure(self.load_error)
         self.loads += 1
         self.flushed.discard(str(netns))
+
+    async def _delete_table(self, _netns: Path) -> None:
+        await trio.lowlevel.checkpoint()

@@ -1,6 +1,7 @@
 """The service controller, with its registry, balancer and container tables, on a mock clock."""
 
 from dataclasses import replace
+from itertools import takewhile
 
 import pytest
 import trio
@@ -13,10 +14,13 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.controllers.names.name_servers import RESTART_S
 from weave.errors import EnvironmentFailure, LocalError
+from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
-from weave.features.services import registry
+from weave.features.services import balancer, registry
 from weave.features.services.controller import RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
+from weave.nft.hooks import SERVICES
+from weave.nft.table import TableSchema, deletion
 
 SHOP = ServiceSpec("shop", (ServicePort(80, 8080),), "label:app=web", HealthCheck("tcp", 8080))
 SERVICE_IP = parse_address("10.32.1.1")
@@ -123,6 +127,21 @@ async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, 
     assert any(SERVICE_IP in snapshot.removed_vips for snapshot in host.snapshots)
     with pytest.raises(NotFound):
         await host.services.remove("shop")
+
+
+async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
+    host: Host, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    table = host.services._balancer.host
+    table.update({Frontend(SERVICE_IP, "udp", 53): EMPTY})
+    await table.wait_until_applied()
+    table.update({Frontend(SERVICE_IP, "udp", 53): None})
+    host.kernel.actual = TableSchema()
+    monkeypatch.setattr(balancer, "end_stale_connections", lambda *_: host.kernel.log.append("scan"))
+    host.services._balancer.backends.request_scan()
+    await host.services._balancer.apply()
+    assert deletion(SERVICES) in takewhile(lambda event: event != "scan", host.kernel.log)
+    assert "scan" in host.kernel.log
 
 
 async def test_a_refused_service_allocates_nothing(

@@ -10,9 +10,10 @@ from trio.testing import MockClock
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
 from weave.controllers.synced import Synced
+from weave.features.balancing.connections import PoolSnapshot
 from weave.features.balancing.pools import Frontend, Pool, Target
 from weave.features.vip import dnat
-from weave.features.vip.controller import VipController
+from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import Claim
 from weave.features.vip.former_backends import local_ports
@@ -23,7 +24,8 @@ from weave.names import PeerName
 from weave.net import Endpoint
 from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
-from weave.nft.table import TableSchema
+from weave.nft.hooks import VIP_DNAT
+from weave.nft.table import TableSchema, deletion
 
 OWNER, FORMER = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
 VIP = ip_address("192.0.2.1")
@@ -114,6 +116,34 @@ async def test_a_former_backend_leaves_the_return_path_with_its_last_connection(
     connected.clear()
     await trio.sleep(2 * dnat.FORMER_CHECK_S)
     assert await host.transactions()
+
+
+async def test_conntrack_is_scanned_only_after_the_last_dnat_rule_is_gone(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    host = Host(monkeypatch)
+    await host.start(nursery)
+    host.dnat.set_pools("test", POOLS)
+    await host.dnat.reconciler.reconcile_now()
+    host.kernel.actual = TableSchema()
+    events: list[str] = []
+
+    async def load(text: str, _purpose: str, _advice: str) -> None:
+        await trio.sleep(0.01)
+        if text == deletion(VIP_DNAT):
+            await trio.sleep(0.1)
+            events.append("table deleted")
+
+    def scan(snapshot: PoolSnapshot) -> None:
+        if VIP in snapshot.removed_vips:
+            events.append("scanned")
+
+    monkeypatch.setattr(host.kernel, "load", load)
+    monkeypatch.setattr(dnat, "_end_stale_connections", scan)
+    host.dnat.set_pools("test", {})
+    with trio.fail_after(10):
+        await poll_until(lambda: len(events) == 2)
+    assert events == ["table deleted", "scanned"]
 
 
 def test_listening_and_closed_sockets_are_no_connections() -> None:
