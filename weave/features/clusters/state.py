@@ -117,7 +117,7 @@ class ClusterState:
         return next(iter(fitting or versions), None)
 
     def _unregistered(self, peer: PeerName, cluster: Cluster) -> Cluster:
-        """Keep a peer in its cluster while the registry entry of the cluster's change is on its way."""
+        """Keep a peer in its cluster while the registry entry of the cluster's change is in transit."""
         before = self.peers.get(peer)
         return (self._current(before) or cluster) if before is not None and cluster.can_succeed(before) else cluster
 

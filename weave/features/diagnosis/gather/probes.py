@@ -112,7 +112,7 @@ class Probe:
 
 
 def _set_probe_ttl(sock: socket.socket) -> None:
-    """Send with the TTL by which `weave flows` tells probes from application traffic."""
+    """Send with the TTL by which `weave flows` recognises probes."""
     if sock.family == socket.AF_INET:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, PROBE_TTLS[-1])
     else:
