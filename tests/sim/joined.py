@@ -139,7 +139,7 @@ class InterClusterApp:
                     if (cluster := cluster_in(peer.features)) is not None
                 }
             )
-            self._importer.set_peers(self.state.joined_peers())
+            self._importer.set_peers(self.state.joined_peers(), self.node.core.reachable())
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
         raise InvariantBroken(f"{self.node.ip} got a message of kind {kind} through the inter-cluster mesh")

@@ -157,6 +157,9 @@ def test_addresses_in_use_are_reclaimed_after_state_loss() -> None:
         for left in made.state("h1").glob("weave.db*"):
             left.unlink()
         made.lab.start("h1")
+        assert "restart its router with --ipalloc-init consensus=1" in made.report("h1")["IPAM"]["Status"]
+        made.weave("h1", "stop")
+        made.lab.start("h1", options=(*TRUSTED, "--ipalloc-init", "consensus=1"))
         made.wait("h1", lambda seen: seen["IPAM"]["Entries"], "does not divide the range")
         made.until(
             lambda: made.weave("h1", "ps"),
