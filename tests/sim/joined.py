@@ -131,7 +131,9 @@ class InterClusterApp:
         self._refresh()
 
     def _refresh(self) -> None:
-        if self._importer is not None:
+        if self._importer is None:
+            self.state.update({})  # indexes the registry, which the handshake checks read
+        else:
             self.state.update(
                 {
                     peer.name: cluster
