@@ -72,8 +72,8 @@ coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the proc
 		--deselect tests/unit/cli/test_startup.py --timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \
 	$(PY) scripts/coverage/report.py && exit $$status
 
-test-compat: setup  ## Compose, host firewalls, CNI conformance, rolling upgrades (needs root, and 5 minutes)
-	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not timing" -n 3 $(BY_GROUP)
+test-compat: setup  ## Compose, host firewalls, CNI conformance, rolling upgrades (needs root, and 8 minutes)
+	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not (timing or variant)" -n 3 $(BY_GROUP)
 
 test-system: setup  ## all features at once, in the labs that SEED chooses; then the soak tests (needs root, and 90 minutes)
 	@$(PY) -m tests.system --seed $(SEED) --check-all
@@ -83,6 +83,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.churn
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
+	@$(PY) -m pytest tests/system/test_maintenance.py
 
 test-vm: setup   ## WireGuard and ESP under a stock kernel, in an emulator (TESTBED_VM names the testbed)
 	@$(PY) -m tests.vm

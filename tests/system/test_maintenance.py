@@ -8,7 +8,7 @@ from tests.system.deployment import deployment
 from tests.system.maintenance import Maintenance
 from tests.system.matrix import Setup
 
-pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("bird")]
+pytestmark = [*LAB, pytest.mark.compat, pytest.mark.variant, pytest.mark.needs("bird")]
 
 
 @pytest.mark.parametrize(
@@ -25,4 +25,4 @@ def test_open_connections_survive_planned_events(setup: Setup) -> None:
             event()
             broken = maintenance.broken_connections()
             assert not broken, "\n".join([f"after the event: {name}", *broken])
-        assert not invariants.tracebacks(site.lab)
+        assert list(invariants.tracebacks(site.lab)) == []
