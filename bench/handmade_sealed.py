@@ -13,7 +13,7 @@ from weave.lab.names import underlay_address
 from weave.net.host.namespace import open_namespace, run_in_netns
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
-from weave.netlink.generic import get_family, read_family
+from weave.netlink.generic import get_family, read_family_id
 from weave.netlink.wireguard import FAMILY, WireGuardPeer, set_device, set_peers
 from weave.noise.keys import KeyPair
 
@@ -37,7 +37,7 @@ def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
         allowed_ips=frozenset({ip_network(inner[1])}),
     )
     with closing(run_in_netns(open_namespace(kernel.NETNS_DIR / host), lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
-        family = read_family(generic.query(get_family(FAMILY), "find WireGuard"))
+        family = read_family_id(generic.query(get_family(FAMILY), "find WireGuard"))
         generic.run(
             [set_device(family, DEVICE, _key(number).private, PORT), *set_peers(family, DEVICE, [peer])],
             f"configure {DEVICE}",

@@ -24,8 +24,8 @@ from weave.npc.policy.model import (
     ClusterPolicy,
     ClusterSnapshot,
     DomainPeer,
-    Key,
     Namespace,
+    NamespacedName,
     Pod,
     Selector,
     Tier,
@@ -98,7 +98,7 @@ async def load(names: int) -> None:
     )
     everything = Selector()
     cluster = ClusterSnapshot(
-        {Key("default", "web"): pod},
+        {NamespacedName("default", "web"): pod},
         {"default": Namespace("default", {})},
         cluster_policies={"names": ClusterPolicy("names", Tier.ADMIN, 1, everything, everything, (), rules)},
         domains={
@@ -112,7 +112,9 @@ async def load(names: int) -> None:
         async for _ in trio.wrap_file(sys.stdin):
             start = time.perf_counter()
             enforcer.loaded_ruleset = None
-            await enforcer.enforce(Compiler().compile(cluster, LocalPods({Key("default", "web"): pod.addresses})))
+            await enforcer.enforce(
+                Compiler().compile(cluster, LocalPods({NamespacedName("default", "web"): pod.addresses}))
+            )
             print(json.dumps({"seconds": time.perf_counter() - start}), flush=True)
 
 

@@ -25,8 +25,8 @@ from weave.npc.main import tune_gc
 from weave.npc.policy.model import (
     CidrPeer,
     ClusterSnapshot,
-    Key,
     Namespace,
+    NamespacedName,
     NetworkPolicy,
     Operator,
     Pod,
@@ -55,23 +55,25 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
     `here` are containers that really exist; each is a pod of another namespace, governed as the others are.
     """
     spaces = [f"ns-{number}" for number in range(max(1, policies // POLICIES_PER_NAMESPACE))]
-    found: dict[Key, Pod] = {}
-    local: dict[Key, tuple[IPAddress, ...]] = {}
+    found: dict[NamespacedName, Pod] = {}
+    local: dict[NamespacedName, tuple[IPAddress, ...]] = {}
     for number in range(pods):
         space, app = spaces[number % len(spaces)], number // len(spaces) % APPS
         pod = Pod(
             space, f"pod-{number}", {"app": f"app-{app}", "tier": f"tier-{app % 3}"}, (ip_address(FIRST + number),)
         )
-        key = Key(space, pod.name)
+        key = NamespacedName(space, pod.name)
         found[key] = pod
         if number // len(spaces) < POLICIES_PER_NAMESPACE:
             local[key] = pod.addresses
     for number, (name, address) in enumerate(here.items()):
-        key = Key(spaces[number % len(spaces)], name)
+        key = NamespacedName(spaces[number % len(spaces)], name)
         found[key] = Pod(key.namespace, name, {"app": "app-0", "tier": "tier-0"}, (address,))
         local[key] = (address,)
     made = {
-        Key(space, f"policy-{app}"): _policy(space, app) for space in spaces for app in range(POLICIES_PER_NAMESPACE)
+        NamespacedName(space, f"policy-{app}"): _policy(space, app)
+        for space in spaces
+        for app in range(POLICIES_PER_NAMESPACE)
     }
     namespaces = {space: Namespace(space, {"team": f"team-{number % 10}"}) for number, space in enumerate(spaces)}
     return ClusterSnapshot(found, namespaces, {}, dict(list(made.items())[:policies])), LocalPods(local)
@@ -131,7 +133,7 @@ class Host:
     async def _pod(self) -> dict[str, float]:
         """Let a pod come and go; return the half of what both took."""
         model = next(iter(self.cluster.pods.values()))
-        key, address = Key(model.namespace, "newcomer"), ip_address("10.99.0.1")
+        key, address = NamespacedName(model.namespace, "newcomer"), ip_address("10.99.0.1")
         grown = replace(
             self.cluster, pods={**self.cluster.pods, key: replace(model, name=key.name, addresses=(address,))}
         )
@@ -143,7 +145,7 @@ class Host:
             await self.enforcer.enforce(rules)
             compile_s += (compiled - start) / 2
             enforce_s += (time.perf_counter() - compiled) / 2
-        assert self.enforcer.counts.errors == 0
+        assert self.enforcer.update_counters.errors == 0
         return {"compile": compile_s, "enforce": enforce_s}
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from store import files, schema
 from store.advice import DatabaseFile
 from store.changes import Change
-from store.engine import Engine
+from store.engine import SqliteEngine
 from store.errors import ChangeRefused, StoreError
 from store.limits import MAX_VALUE_BYTES
 from store.schema import MIGRATIONS, Migration
@@ -80,7 +80,7 @@ def connect(path: str) -> sqlite3.Connection:
     return connection
 
 
-def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[Engine, int]:
+def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[SqliteEngine, int]:
     """Open or create the database and verify every row's checksum; return its `Engine` and the row count."""
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         raise file.io_error(f"SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed")
@@ -90,8 +90,8 @@ def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[E
     connection = connect(file.path)
     with _close_on_failure(connection):
         schema.verify_and_upgrade(connection, file, migrations)
-        engine = Engine(connection, file)
-        return engine, engine.verify()
+        engine = SqliteEngine(connection, file)
+        return engine, engine.verify_checksums()
 
 
 def _initialize(path: str, file: DatabaseFile, migrations: Sequence[Migration]) -> None:

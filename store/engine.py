@@ -52,7 +52,7 @@ def checksum(table: str, key: bytes, value: bytes) -> int:
     return zlib.crc32(value, place)
 
 
-class Engine:
+class SqliteEngine:
     """The rows of one open database; call it only from the thread that owns the connection."""
 
     def __init__(self, connection: Connection, file: DatabaseFile) -> None:
@@ -62,7 +62,7 @@ class Engine:
         for statement in _CHANGE_VIEW:
             connection.execute(statement)
 
-    def verify(self) -> int:
+    def verify_checksums(self) -> int:
         """Verify all rows and return the row count; raise `StoreCorrupt` on a checksum or count mismatch."""
         rows = self._connection.execute("SELECT tab, key, value, checksum FROM entry ORDER BY tab, key")
         count = 0

@@ -27,7 +27,7 @@ class MemoryDisk:
         self._failure: str | None = None
 
     @property
-    def unsynced(self) -> int:
+    def unsynced_count(self) -> int:
         """Count the change sets that a crash would lose."""
         return len(self._unsynced)
 
@@ -73,10 +73,10 @@ class MemoryDisk:
 
     def _raise_failure(self) -> None:
         if self._failure is not None:
-            raise self.failure(self._failure)
+            raise self.build_io_error(self._failure)
 
     @staticmethod
-    def failure(reason: str) -> StoreFailed:
+    def build_io_error(reason: str) -> StoreFailed:
         """Return the error for a failed disk."""
         return DatabaseFile("memory").io_error(reason)
 
@@ -117,7 +117,7 @@ class MemoryStore:
         self._waiters.append(waiter)
         await waiter.done.wait()
         if waiter.failure is not None:
-            raise MemoryDisk.failure(waiter.failure)
+            raise MemoryDisk.build_io_error(waiter.failure)
 
     def sync(self) -> None:
         """Make all pending commits durable and wake the tasks that wait for them."""

@@ -51,6 +51,6 @@ class Timer:
         self._scope.deadline = self._deadline()
 
 
-async def sleep_aligned(seconds: float) -> None:
+async def sleep_aligned_to_second(seconds: float) -> None:
     """Sleep for approximately the given duration, rounded so that the wake-up falls on a whole second."""
     await trio.sleep_until(round(trio.current_time() + seconds))

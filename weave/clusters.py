@@ -82,7 +82,7 @@ def find_free_range(wanted: IPNetwork, network: IPNetwork, taken: Sequence[IPNet
     return None
 
 
-def choose_site_range(network: IPNetwork, taken: Sequence[IPNetwork], avoided: IPNetwork) -> IPNetwork | None:
+def choose_free_cluster_range(network: IPNetwork, taken: Sequence[IPNetwork], avoided: IPNetwork) -> IPNetwork | None:
     """Return a free range for a new site that leaves room for further sites; None if `network` is full.
 
     The range overlaps `avoided`, the default range, only as a last resort, so that an existing cluster can join later.

@@ -81,7 +81,7 @@ def pod_of(labels: Labels) -> tuple[str, str] | None:
     return (namespace, name) if namespace and name else None
 
 
-def workload_of(name: str) -> str:
+def workload_name_of(name: str) -> str:
     """Strip the replica suffix from `NAMESPACE/POD` to get the workload's name; return other names unchanged."""
     return _REPLICA.sub("", name) if "/" in name else name
 

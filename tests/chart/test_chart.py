@@ -219,7 +219,7 @@ def test_the_programs_do_not_use_disabled_features():
             options.external_pools.all_ranges,
         )
     )
-    assert parse_controller_options(pod_of(render({}))["containers"][-1]["command"][1:], {}).http_proxy == "off"
+    assert parse_controller_options(pod_of(render({}))["containers"][-1]["command"][1:], {}).http_proxy_mode == "off"
 
 
 def test_values_become_the_options_of_the_programs():

@@ -16,7 +16,7 @@ from weave.mesh.core import MeshCore
 from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
-from weave.mesh.service import MeshService, ServiceConfig
+from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.net import Endpoint
 
 PORT = 6783
@@ -57,7 +57,7 @@ def service(own: str) -> MeshService:
     return MeshService(
         identity,
         core,
-        ServiceConfig(
+        MeshServiceConfig(
             listen=ip_address("0.0.0.0"), port=PORT, psks=(OPEN_PSK,), nickname="crowd", uid=uid, trusted_subnets=()
         ),
     )

@@ -21,7 +21,7 @@ from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.identity import Identity
-from weave.mesh.messages import Delta, Disconnect, EntryGroup, Heartbeat, Message, Unicast, decode, encode
+from weave.mesh.messages import Disconnect, GossipDelta, Heartbeat, Message, OwnerEntryGroup, Unicast, decode, encode
 from weave.names import PeerName
 from weave.wire import pack
 
@@ -148,7 +148,7 @@ def forged_entries(peer: Intruder) -> None:
     forged = [GossipEntry(victim.name, each.key, 1 << 60, each.value, each.signature) for each in mine]
     for identity in (victim.encode(), peer.identity.public.encode()):
         for channel, each in zip(("dns", "ipam"), forged, strict=True):
-            peer.say(Delta(channel, (EntryGroup(victim.name, identity, (each,)),)))
+            peer.say(GossipDelta(channel, (OwnerEntryGroup(victim.name, identity, (each,)),)))
 
 
 def flood_of_entries(peer: Intruder) -> None:
@@ -174,8 +174,8 @@ def entry(peer: Intruder, channel: str, key: bytes, value: bytes) -> GossipEntry
     return write_entry(channel, peer.me, key, (1 << 32) + secrets.randbits(30), value, peer.identity)
 
 
-def delta(peer: Intruder, channel: str, entries: list[GossipEntry]) -> Delta:
-    return Delta(channel, (EntryGroup(peer.me, peer.identity.public.encode(), tuple(entries)),))
+def delta(peer: Intruder, channel: str, entries: list[GossipEntry]) -> GossipDelta:
+    return GossipDelta(channel, (OwnerEntryGroup(peer.me, peer.identity.public.encode(), tuple(entries)),))
 
 
 DEEDS: dict[str, Callable[[Intruder], None]] = {

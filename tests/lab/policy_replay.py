@@ -45,8 +45,8 @@ async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
         enforcer = Enforcer(EnforcerOptions(), kernel)
         for rules in rulesets:
             await enforcer.enforce(rules)
-        assert enforcer.counts.full_loads == 1, "a change was refused"
-        assert enforcer.counts.errors == 0
+        assert enforcer.update_counters.full_loads == 1, "a change was refused"
+        assert enforcer.update_counters.errors == 0
 
 
 @settings(max_examples=8, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck))

@@ -19,8 +19,8 @@ from weave.ipam.bootstrap.modes import Consensus, Observer
 from weave.ipam.core import IpamCore
 from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
 from weave.ipam.encoding.rows import table_names
-from weave.ipam.intervals import Intervals
-from weave.mesh.effects import CloneSeen, IncarnationBumped, ResumedFromSuspend, UnknownSelfOriginatedEntries
+from weave.ipam.intervals import IntervalSet
+from weave.mesh.effects import CloneStateChanged, IncarnationBumped, ResumedFromSuspend, UnknownSelfOriginatedEntries
 
 if TYPE_CHECKING:
     from tests.sim.node import Node
@@ -92,7 +92,7 @@ class Ledger:
         for name, (mine, quarantined) in self._owned.items():
             if not self.hosts[name].node.is_up:
                 continue
-            owned = Intervals((segment.start, segment.end) for segment in mine)  # type: ignore[attr-defined]
+            owned = IntervalSet((segment.start, segment.end) for segment in mine)  # type: ignore[attr-defined]
             for _, start, end in quarantined:  # type: ignore[attr-defined]
                 owned.remove(start, end)
             owners += [(start, end, name) for start, end in owned]
@@ -174,7 +174,7 @@ class Allocator:
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
         if kind == KIND:
-            self._feed(self.core.message(source, payload, self.node.world.now))
+            self._feed(self.core.handle_unicast(source, payload, self.node.world.now))
 
     def peers_changed(self, effect: PeersChanged) -> None:
         reachable = self.node.core.reachable_peers()
@@ -184,12 +184,12 @@ class Allocator:
         """Pass on what the router passes on (`weave.router.components`)."""
         match event:
             case UnknownSelfOriginatedEntries(channel, changes):
-                self._feed(self.core.outdated(self._in_use(channel, changes), self.node.world.now))
+                self._feed(self.core.mark_state_file_stale(self._in_use(channel, changes), self.node.world.now))
             case IncarnationBumped():
                 pass
             case ResumedFromSuspend():
                 self._feed(self.core.resync(self.node.world.now))
-            case CloneSeen(is_alive):
+            case CloneStateChanged(is_alive):
                 self._feed(self.core.clone_seen(is_alive, self.node.world.now))
 
     def _in_use(self, channel: str, changes: tuple[ChannelChange, ...]) -> list[int]:

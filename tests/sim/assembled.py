@@ -12,7 +12,7 @@ from tests.sim.node import App, Node
 from tests.sim.scribe import Scribe
 from tests.sim.world import World
 from weave.mesh.dialing.neighbours import desired_links, max_full_mesh_size, nearest_ring_peers
-from weave.mesh.messages import Delta, EntryGroup, UnknownMessage
+from weave.mesh.messages import GossipDelta, OwnerEntryGroup, UnknownMessage
 from weave.names import PeerName
 
 WARM_UP_S = 8.0
@@ -38,7 +38,7 @@ def converge(world: World, nodes: Sequence[Node]) -> None:
         node._run(node.core.tick(world.now))
     groups = tuple(group for node in nodes for group in _topology_of(node))
     for node in nodes:
-        _hand_over(node, Delta("topology", groups), world.now)
+        _hand_over(node, GossipDelta("topology", groups), world.now)
 
 
 def _links(nodes: Sequence[Node]) -> list[tuple[Node, Node]]:
@@ -60,13 +60,13 @@ def _connect(here: Node, there: Node) -> None:
         side.node._run(side.node.core.handle_message(side.conn, UnknownMessage(0), here.world.now))
 
 
-def _topology_of(node: Node) -> list[EntryGroup]:
+def _topology_of(node: Node) -> list[OwnerEntryGroup]:
     held = node.core._gossip.channel("topology").entries_of(node.name)
     assert held is not None
-    return [EntryGroup(node.name, node.me.identity, tuple(held.entries.values()))]
+    return [OwnerEntryGroup(node.name, node.me.identity, tuple(held.entries.values()))]
 
 
-def _hand_over(node: Node, delta: Delta, now: float) -> None:
+def _hand_over(node: Node, delta: GossipDelta, now: float) -> None:
     core = node.core
     received = core._gossip.receive(-1, delta, lambda _owner, _source, _now: [], now)
     core._membership.entries_changed("topology", received.changes, now)

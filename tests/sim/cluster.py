@@ -130,7 +130,7 @@ class Cluster:
         return len(self._roots()) == 1 and self.is_connected() and self._is_published()
 
     def _roots(self) -> set[tuple[tuple[str, str], ...]]:
-        return {tuple((view.channel, view.root_hash) for view in node.core.counters()) for node in self.up}
+        return {tuple((view.channel, view.root_hash) for view in node.core.channel_counters()) for node in self.up}
 
     def _is_published(self) -> bool:
         """Return whether the links of all, as another sees them, are those that they have."""
@@ -170,7 +170,9 @@ class Cluster:
         partial = sum(len(node.core.reachable_peers()) != all_peers for node in self.up)
         partitioned = []
         for channel in ("topology", *CHANNELS):
-            roots = {view.root_hash for node in self.up for view in node.core.counters() if view.channel == channel}
+            roots = {
+                view.root_hash for node in self.up for view in node.core.channel_counters() if view.channel == channel
+            }
             partitioned.append(f"{channel} has {len(roots)} roots")
         return f"{partial} of {all_peers} nodes do not reach all nodes; {', '.join(partitioned)}"
 

@@ -59,7 +59,11 @@ class HostAllocator(Allocator):
         return list(map(int, announced_addresses(changes))) if channel == ENDPOINTS else []
 
     def _others_use(self, announced: Announced) -> None:
-        self._feed(self.core.others_use([(int(address), peers) for address, peers in announced], self.node.world.now))
+        self._feed(
+            self.core.record_remotely_used_ips(
+                [(int(address), peers) for address, peers in announced], self.node.world.now
+            )
+        )
 
     def _claim(self, address: int, ident: str) -> None:
         request = self._new_request("")

@@ -30,7 +30,7 @@ SERVICES = "services"
 CONFIG = MeshConfig(
     channels=(ENDPOINTS, ALLOCATION, SERVICES),
     durable_channels=frozenset({ALLOCATION, SERVICES}),
-    retention={ALLOCATION: peers_to_retain},
+    retention_by_channel={ALLOCATION: peers_to_retain},
     discovery=False,
 )
 """Without discovery a temporary host has one connection, which halves the cost of a run."""
@@ -100,7 +100,7 @@ class Autoscaler:
     def measure(self) -> None:
         """Record the size of the largest state file, and check the bound on stored and gossiped peers."""
         for node in self.cluster.nodes:
-            peers = max(_stored_peers(node), *(view.owners for view in node.core.counters()))
+            peers = max(_stored_peers(node), *(view.owner_count for view in node.core.channel_counters()))
             self.peak_peers = max(self.peak_peers, peers)
             self.peak_bytes = max(self.peak_bytes, _stored_bytes(node))
             if peers > MAX_STORED_PEERS and node.features:

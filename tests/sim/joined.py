@@ -31,7 +31,7 @@ from weave.config.options import DEFAULT_CONNECTION_LIMIT
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.lww import VersionedValue
-from weave.features.clusters.exchange import Importer, ImportTargets
+from weave.features.clusters.exchange import ImportTargets, JoinedClusterImporter
 from weave.features.clusters.gossip import REGISTRY, ClusterRegistration, cluster_from_features
 from weave.features.clusters.state import ClusterState
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_MESH_PEERS
@@ -104,7 +104,9 @@ class InterClusterApp:
         self._importer = (
             None
             if not is_observer
-            else Importer(cast("MeshService", node), ImportTargets(self.endpoints, None, lambda _: None, lambda: None))
+            else JoinedClusterImporter(
+                cast("MeshService", node), ImportTargets(self.endpoints, None, lambda _: None, lambda: None)
+            )
         )
 
     def start(self) -> None:

@@ -17,7 +17,7 @@ from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.mesh.core import TABLES, MeshCore
 from weave.mesh.effects import (
     ChannelChanged,
-    CloneSeen,
+    CloneStateChanged,
     CloseConnection,
     CommitToStore,
     DeliverUnicast,
@@ -246,7 +246,7 @@ class Node:
 
     def on_connected(self, end: End, remote: RemotePeer, target: str | None) -> None:
         self._run(
-            self.core.connection_up(
+            self.core.on_connection_up(
                 end.conn, remote, address=end.address, outbound=end.outbound, target=target, now=self.world.now
             )
         )
@@ -301,7 +301,7 @@ class Node:
                 self.app.peers_changed(effect)
             case CommitToStore():
                 self.commit(effect.changes)
-            case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneSeen() | ResumedFromSuspend():
+            case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneStateChanged() | ResumedFromSuspend():
                 if isinstance(effect, IncarnationBumped):
                     self._store_incarnation(effect.incarnation)
                 self.app.on_local_event(effect)

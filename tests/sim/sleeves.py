@@ -83,6 +83,6 @@ class Sleeves:
                 self._world.after(
                     DELAY_S, self._receive, self._names[effect.address], effect.datagram, self._addresses[name]
                 )
-        if (due := core.deadline()) < self._due[name]:
+        if (due := core.next_tick_at()) < self._due[name]:
             self._due[name] = due
             self._world.at(due, self._tick, name, due)

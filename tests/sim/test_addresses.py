@@ -11,7 +11,7 @@ from tests.sim.departures import departures
 from tests.sim.world import InvariantBroken, World
 from weave.ipam.core import IpamCore
 from weave.ipam.effects import Effect
-from weave.ipam.requests.space_grants import SpaceGrants
+from weave.ipam.requests.space_grants import SpaceGranter
 
 pytestmark = pytest.mark.slow
 PEERS = 3
@@ -40,7 +40,7 @@ def ignore(_self: object, *_events: object) -> list[Effect]:
         (HostAllocator, "_others_use", "takeover-and-return", 6),
         (IpamCore, "clone_seen", "clone", 1),
         (IpamCore, "resync", "suspension", 1),
-        (SpaceGrants, "_grant_reclaimed_ranges", "split-removal", 1),
+        (SpaceGranter, "_grant_reclaimed_ranges", "split-removal", 1),
     ],
 )
 def test_router_that_ignores_what_it_learns_is_found(

@@ -15,7 +15,7 @@ import apsw
 from store import schema
 from store.advice import DatabaseFile
 from store.changes import Change, Delete, Put
-from store.engine import Engine
+from store.engine import SqliteEngine
 from store.errors import StoreError
 from store.schema import MIGRATIONS, Connection, Migration
 
@@ -26,8 +26,8 @@ TABLES = ("t", "u")
 MOST_COMMITS = 60
 """After so many the power goes in any case, between two operations."""
 Rows = dict[tuple[str, bytes], bytes]
-Opener = Callable[[Disk], Engine]
-Committer = Callable[[Engine, Sequence[Sequence[Change]]], object]
+Opener = Callable[[Disk], SqliteEngine]
+Committer = Callable[[SqliteEngine, Sequence[Sequence[Change]]], object]
 
 
 class LostWrites(AssertionError):  # noqa: N818
@@ -44,15 +44,15 @@ def connect(disk: Disk) -> apsw.Connection:
     return connection
 
 
-def open_engine(disk: Disk, *extra: str, steps: Sequence[Migration] = MIGRATIONS) -> Engine:
+def open_engine(disk: Disk, *extra: str, steps: Sequence[Migration] = MIGRATIONS) -> SqliteEngine:
     """Open the database on the simulated disk as the store does; `extra` pragmas make it unsafe or faster."""
     connection = connect(disk)
     try:
         schema.verify_and_upgrade(connection, FILE, steps)
         for pragma in extra:
             connection.execute(f"PRAGMA {pragma}")
-        engine = Engine(connection, FILE)
-        engine.verify()
+        engine = SqliteEngine(connection, FILE)
+        engine.verify_checksums()
     except BaseException:
         close(connection)
         raise
@@ -70,12 +70,12 @@ def create(disk: Disk, make: Callable[[Connection], None] | None = None) -> None
     disk.sync_all()
 
 
-def close(resource: Engine | apsw.Connection) -> None:
+def close(resource: SqliteEngine | apsw.Connection) -> None:
     with suppress(apsw.Error):  # the power may be gone
         resource.close()
 
 
-def commit(engine: Engine, groups: Sequence[Sequence[Change]]) -> None:
+def commit(engine: SqliteEngine, groups: Sequence[Sequence[Change]]) -> None:
     assert engine.commit(groups) == [None] * len(groups)
 
 
@@ -128,7 +128,7 @@ class Machine:
             if engine is not None:
                 close(engine)
 
-    def _commit_one(self, engine: Engine) -> None:
+    def _commit_one(self, engine: SqliteEngine) -> None:
         if self.in_flight is not None:
             self._reconcile(_rows(engine))
         groups = [self._change_set() for _ in range(self.rng.randrange(1, 4))]
@@ -168,7 +168,7 @@ class Machine:
         raise LostWrites(f"after {self.cuts} cuts and {self.acknowledged} commits: differs at {wrong[:5]}")
 
 
-def _rows(engine: Engine) -> Rows:
+def _rows(engine: SqliteEngine) -> Rows:
     return {(table, key): value for table in TABLES for key, value in engine.read(table).items()}
 
 

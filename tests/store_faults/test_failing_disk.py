@@ -8,7 +8,7 @@ import pytest
 
 from store import schema
 from store.changes import Put
-from store.engine import Engine
+from store.engine import SqliteEngine
 from store.errors import StoreError, StoreFailed
 from store.schema import MIGRATIONS, Connection, Migration
 
@@ -42,7 +42,7 @@ def disk_with_rows() -> Disk:
 def cut_off(disk: Disk, fuse: int, steps: Sequence[Migration]) -> bool:
     """Open and commit, with a power cut after `fuse` operations; return whether both finished before it."""
     disk.fuse = fuse
-    engine: Engine | None = None
+    engine: SqliteEngine | None = None
     try:
         engine = open_engine(disk, steps=steps)
         engine.commit([[Put("t", b"one", b"1"), Put("u", b"two", b"2")]])

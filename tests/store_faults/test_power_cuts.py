@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from store.changes import Change
-from store.engine import Engine
+from store.engine import SqliteEngine
 
 from .disk import Disk
 from .power import LostWrites, Machine, commit, open_engine
@@ -21,7 +21,7 @@ SMALL_LOG = "wal_autocheckpoint = 6"
 SEEDS, CUTS = 40, 8
 
 
-def open_with(*pragmas: str) -> Callable[[Disk], Engine]:
+def open_with(*pragmas: str) -> Callable[[Disk], SqliteEngine]:
     return lambda disk: open_engine(disk, *pragmas)
 
 
@@ -39,14 +39,14 @@ def test_no_acknowledged_commit_is_lost(pragmas: tuple[str, ...]) -> None:
     assert min(sum(machine.happened for machine in machines), sum(machine.vanished for machine in machines)) > 10
 
 
-def acknowledge_first(machine: Machine, engine: Engine, groups: Sequence[Sequence[Change]]) -> None:
+def acknowledge_first(machine: Machine, engine: SqliteEngine, groups: Sequence[Sequence[Change]]) -> None:
     """The injected bug: a commit is acknowledged before it is durable."""
     assert machine.in_flight is not None
     machine.promised = machine.in_flight
     commit(engine, groups)
 
 
-def commit_piecemeal(machine: Machine, engine: Engine, groups: Sequence[Sequence[Change]]) -> None:
+def commit_piecemeal(machine: Machine, engine: SqliteEngine, groups: Sequence[Sequence[Change]]) -> None:
     """The mistake: each change is a transaction of its own."""
     for change in (change for group in groups for change in group):
         commit(engine, [[change]])

@@ -24,7 +24,7 @@ async def _wake_ups():
     await trio.sleep(0.3)
     found = []
     for seconds in (2.0, 5.0, 1.4):
-        await clock.sleep_aligned(seconds)
+        await clock.sleep_aligned_to_second(seconds)
         found.append(trio.current_time())
         await trio.sleep(0.01)
     return found

@@ -77,7 +77,7 @@ class Station:
     async def running(self) -> AsyncIterator[None]:
         """Have the router of this host up."""
         self.life += 1
-        config = DatapathConfig(self.peer, sealing=self.ability.overhead)
+        config = DatapathConfig(self.peer, sealing=self.ability.max_encryption_overhead_bytes)
         async with Datapath.open(config, netns=self.host) as datapath:
             self._datapath = datapath
             crypt = CryptConfig(
@@ -143,7 +143,7 @@ class Station:
     async def _read_mail(self) -> None:
         async for payload in self._mail:
             if self.secure is not None:
-                self.secure.message(self.other.peer, payload)
+                self.secure.handle_message(self.other.peer, payload)
 
     async def _program(self) -> None:
         while True:
@@ -154,7 +154,7 @@ class Station:
             await self.secure.reconcile(())
             link = self.secure.links().get(self.other.peer)
             remotes = [] if link is None or link.vtep is None else [Remote(self.other.peer, link.vtep)]
-            await self._datapath.set_remotes(remotes, self.secure.accepted())
+            await self._datapath.set_remotes(remotes, self.secure.accepted_vxlan_sources())
             await self._datapath.set_endpoints([] if self.other.endpoint is None else [self.other.endpoint])
 
 

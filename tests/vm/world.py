@@ -22,7 +22,7 @@ from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.model import WIREGUARD_DEVICE
 from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink
-from weave.netlink.generic import get_family, read_family
+from weave.netlink.generic import get_family, read_family_id
 from weave.netlink.wireguard import FAMILY, WireGuardDevice, get_device, merge_devices, read_device
 
 MARK = b"the quick brown fox jumps over the lazy dog"
@@ -69,7 +69,7 @@ def has_other_keys(host: int, before: set[str]) -> bool:
 def wireguard(host: int) -> WireGuardDevice:
     """Return the WireGuard device in a namespace."""
     with closing(run_in_netns(host, lambda: Netlink(nl.NETLINK_GENERIC))) as generic:
-        number = read_family(generic.query(get_family(FAMILY), "find WireGuard"))
+        number = read_family_id(generic.query(get_family(FAMILY), "find WireGuard"))
         found = merge_devices(map(read_device, generic.dump(get_device(number, WIREGUARD_DEVICE), "look at WireGuard")))
     assert found is not None, "there is no WireGuard device"
     return found
@@ -77,7 +77,7 @@ def wireguard(host: int) -> WireGuardDevice:
 
 def last_handshake(host: int) -> int:
     """Return when WireGuard last agreed on keys with a peer, in seconds of the wall clock; 0 for never."""
-    return max((peer.last_handshake_s for peer in wireguard(host).peers), default=0)
+    return max((peer.last_handshake_at for peer in wireguard(host).peers), default=0)
 
 
 class Traffic:

@@ -161,7 +161,7 @@ class AddressManagerApi(Protocol):
 
     @property
     def ipam(self) -> AllocatorApi:
-        """Return the allocator; raise `FeatureOff` if IPAM is disabled on this router."""
+        """Return the allocator; raise `FeatureDisabled` if IPAM is disabled on this router."""
 
     async def claim(self, owner_id: str, interface: IPInterface) -> None:
         """Reserve one address for `owner_id`; raise `Conflict` if the address is allocated to another owner."""

@@ -12,7 +12,7 @@ class NotFound(LocalError):  # noqa: N818 - named after its HTTP reason
     """The requested object does not exist on this host: 404 `not-found`."""
 
 
-class FeatureOff(LocalError):  # noqa: N818 - named after its HTTP reason
+class FeatureDisabled(LocalError):  # noqa: N818 - named after its HTTP reason
     """The request needs a feature that is disabled on this router, such as IPAM: 404 `off`."""
 
 
@@ -20,5 +20,5 @@ class Conflict(LocalError):  # noqa: N818 - named after its HTTP reason
     """The request contradicts the current state, for example because an address is in use: 409 `conflict`."""
 
 
-class NotReady(EnvironmentFailure):
+class RouterNotReady(EnvironmentFailure):
     """The router is still starting, or is stopping; the client may try again later: 503 `not-ready`."""

@@ -9,7 +9,7 @@ from typing import Literal, TypedDict
 from weave.addresses import IPNetwork, ip_address, parse_network
 from weave.api.text.formatting import SECONDS
 from weave.errors import LocalError
-from weave.labels import workload_of
+from weave.labels import workload_name_of
 
 DEFAULT_SINCE_S = 300
 COUNTED_S = 3600
@@ -183,7 +183,7 @@ def flow_group_key(client: FlowEndpointReport, server: FlowEndpointReport, proto
 
 
 def _workload_or_address(endpoint: FlowEndpointReport) -> str:
-    return workload_of(endpoint["Name"]) if endpoint["ContainerID"] else endpoint["Address"]
+    return workload_name_of(endpoint["Name"]) if endpoint["ContainerID"] else endpoint["Address"]
 
 
 def _connection_key(flow: FlowReport) -> tuple[str, str, str, int]:

@@ -160,7 +160,7 @@ class ServiceSpec:
             )
         selector_labels(self.selector)
 
-    def has_backend(self, names: Collection[str], labels: Labels) -> bool:
+    def selects_container(self, names: Collection[str], labels: Labels) -> bool:
         """Return whether a container with these names and labels is a backend of the service."""
         required = selector_labels(self.selector)
         if required is None:

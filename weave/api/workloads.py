@@ -15,7 +15,7 @@ from typing import NamedTuple
 from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
-from weave.labels import NAMESPACE, Labels, pod_of, workload_of
+from weave.labels import NAMESPACE, Labels, pod_of, workload_name_of
 
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
@@ -70,7 +70,7 @@ def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | 
 
 def _strip_pod_suffix(name: str) -> str:
     """Return a pod name without its Kubernetes-generated suffix, or else without its trailing number."""
-    owner = workload_of(name)
+    owner = workload_name_of(name)
     return owner if owner != name else _NUMBER.sub("", name)
 
 

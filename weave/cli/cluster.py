@@ -130,7 +130,9 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
 
     def validate(request: "JoinRequest", network: "JoinSettings") -> None:
         if save_password is None:
-            validation.check_service(root, (), _merge_join_settings(root, network, options_of(request, network)))
+            validation.check_systemd_service_options(
+                root, (), _merge_join_settings(root, network, options_of(request, network))
+            )
         else:
             clusters.check_options(request, network)
 
@@ -154,7 +156,7 @@ def _configured_ranges(root: Path) -> str | None:
     """Return the `--ipalloc-range` of a router that has never run; None if the options file sets no range."""
     from weave.install import files
 
-    if files.database(root).exists():
+    if files.state_file_path(root).exists():
         raise LocalError("the router is not running; start it, or specify the cluster's range with --ipalloc-range")
     return files.network_wide_options(root).get("--ipalloc-range")
 
@@ -194,7 +196,7 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
             "to print the new options instead"
         )
     elif root == Path("/"):
-        files.check_host(files.installed_package())
+        files.check_service_can_start(files.installed_package())
 
 
 def _reconfigure_and_restart_service(root: Path, network: "JoinSettings", options: dict[str, str]) -> None:

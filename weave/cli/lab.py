@@ -54,7 +54,7 @@ def _enter_lab(*, create: bool = False) -> "Lab":
         programs.add_sbin_to_path()
         if create:
             programs.require_programs()
-        userns.enter(selected.name, keep=state.lab_directory(selected.name).exists if create else None)
+        userns.enter_rootless_lab(selected.name, keep=state.lab_directory(selected.name).exists if create else None)
     return selected
 
 
@@ -66,7 +66,7 @@ def _complete_lab_names(*, hosts: bool = False, containers: bool = False) -> com
         from weave.lab.lab import Lab
 
         assert ctx.parent is not None
-        userns.access_lab_files(ctx.parent.params["name"])
+        userns.gain_lab_file_access(ctx.parent.params["name"])
         views = Lab(ctx.parent.params["name"]).hosts()
         names = [view.name for view in views if hosts]
         names += [name for view in views if containers for name in view.containers]
@@ -266,7 +266,7 @@ def ui(name: str, host: str) -> None:
     """Serve the web UI of HOST (default: h1) on a loopback port of this machine, until ctrl-c."""
     from weave.lab import userns
 
-    userns.access_lab_files(name)
+    userns.gain_lab_file_access(name)
     from weave.lab.lab import Lab
     from weave.lab.page import proxy_web_ui
 
@@ -281,7 +281,7 @@ def down(name: str, every: bool) -> None:
     from weave.lab import userns
     from weave.lab.lab import Lab, all_labs
 
-    if not userns.is_privileged() and (userns.remove(None if every else name) or every):
+    if not userns.is_privileged() and (userns.remove_rootless_labs(None if every else name) or every):
         return
     for lab_name in all_labs() if every else [name]:
         Lab(lab_name).down()

@@ -55,21 +55,21 @@ def read_chain(root: JsonFields, default_name: str = "") -> PluginChain:
     """
     if len(json.dumps(root.values)) > MAX_CONFIGURATION_BYTES:
         raise invalid_config_error(f"the CNI configuration exceeds the limit of {MAX_CONFIGURATION_BYTES} bytes")
-    version = root.text("cniVersion")
+    version = root.get_string("cniVersion")
     if version:
         require_command_support(version, "ADD")
-    listed = root.objects("plugins", MAX_PLUGINS) if root.has("plugins") else [root]
+    listed = root.object_list("plugins", MAX_PLUGINS) if root.has("plugins") else [root]
     if not listed:
         raise invalid_config_error("the 'plugins' list of the CNI configuration is empty")
     for plugin in listed:
-        check_plugin_name(plugin.text("type"), plugin.key_path("type"))
-        plugin.fields("capabilities")
-        plugin.fields("args").fields("cni")
+        check_plugin_name(plugin.get_string("type"), plugin.key_path("type"))
+        plugin.nested_object("capabilities")
+        plugin.nested_object("args").nested_object("cni")
     return PluginChain(
-        check_network_name(root.text("name") or default_name),
+        check_network_name(root.get_string("name") or default_name),
         version,
         tuple(plugin.values for plugin in listed),
-        allows_check=not root.flag("disableCheck"),
+        allows_check=not root.get_bool("disableCheck"),
     )
 
 
@@ -92,12 +92,12 @@ def build_plugin_stdin(
         key: capabilities[key] for key in BY_ARGUMENT if key in capabilities and not chain.has_capability(key)
     }
     if args or undeclared:
-        given = JsonFields(plugin).fields("args")
-        conf["args"] = {**given.values, "cni": {**given.fields("cni").values, **undeclared, **args}}
+        given = JsonFields(plugin).nested_object("args")
+        conf["args"] = {**given.values, "cni": {**given.nested_object("cni").values, **undeclared, **args}}
     if previous_result is not None:
         conf["prevResult"] = previous_result
     return json.dumps(conf).encode()
 
 
 def _declares_capability(plugin: Values, capability: str) -> bool:
-    return JsonFields(plugin).fields("capabilities").values.get(capability) is True
+    return JsonFields(plugin).nested_object("capabilities").values.get(capability) is True

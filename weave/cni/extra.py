@@ -65,16 +65,16 @@ class SecondaryInterface:
 
 def read_secondary_interface(root: JsonFields) -> SecondaryInterface:
     """Parse the JSON request for a container's secondary interface; raise `CniError` if it is invalid."""
-    interface = root.text("interface")
+    interface = root.get_string("interface")
     check_interface_name(interface)
-    chain = read_chain(JsonFields(root.fields("configuration").values), root.text("network"))
+    chain = read_chain(JsonFields(root.nested_object("configuration").values), root.get_string("network"))
     return SecondaryInterface(
         interface,
-        root.text("network") or chain.name,
+        root.get_string("network") or chain.name,
         chain,
-        root.fields("capabilities").values,
-        root.fields("args").values,
-        read_gateways(root.texts("gateways")),
+        root.nested_object("capabilities").values,
+        root.nested_object("args").values,
+        read_gateways(root.get_strings("gateways")),
     )
 
 

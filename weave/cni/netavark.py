@@ -67,11 +67,11 @@ class PodmanNetwork:
     is_internal: bool
     is_ipv6_enabled: bool
     is_from_compose: bool
-    is_legacy: bool
+    is_from_earlier_release: bool
     """Whether an earlier release created the network. Its containers keep weave DNS as their name server."""
     has_default_route: bool
     has_dns: bool
-    has_scoped_aliases: bool
+    has_network_qualified_aliases: bool
     """Whether aliases in the common subnet are registered as `ALIAS.NETWORK`."""
 
 
@@ -91,41 +91,41 @@ class SetupRequest:
     def list_dns_names(self, is_isolated: bool) -> list[str]:
         """Return the container's DNS names without the domain. `is_isolated` means a dedicated subnet."""
         aliases = [alias for alias in self.aliases if alias != self.default_hostname]
-        if self.network.has_scoped_aliases and not is_isolated:
+        if self.network.has_network_qualified_aliases and not is_isolated:
             aliases = [f"{alias.removesuffix('.')}.{self.network.name}" for alias in aliases]
         return [self.container_name, self.default_hostname, *aliases] if self.network.has_dns else []
 
 
 def parse_setup_request(request: JsonFields) -> SetupRequest:
     """Parse a `setup` request; raise `CniError` if weave does not support its settings."""
-    options = request.fields("network_options")
+    options = request.nested_object("network_options")
     _refuse_unknown_keys(request, {"container_id", "container_name", "port_mappings", "network", "network_options"})
     _refuse_unknown_keys(options, {"interface_name", "aliases", "static_ips", "static_mac"})
-    definition = request.fields("network")
-    network = _parse_network(definition, is_legacy=not definition.fields("ipam_options").has(VERSION_OPTION))
+    definition = request.nested_object("network")
+    network = _parse_network(definition, is_legacy=not definition.nested_object("ipam_options").has(VERSION_OPTION))
     return SetupRequest(
         network=network,
-        container_name=request.text("container_name"),
-        default_hostname=request.text("container_id")[:SHORT_ID_CHARACTERS],
-        aliases=options.texts("aliases"),
-        static_ips=tuple(map(parse_address, options.texts("static_ips"))),
-        mac=options.text("static_mac"),
+        container_name=request.get_string("container_name"),
+        default_hostname=request.get_string("container_id")[:SHORT_ID_CHARACTERS],
+        aliases=options.get_strings("aliases"),
+        static_ips=tuple(map(parse_address, options.get_strings("static_ips"))),
+        mac=options.get_string("static_mac"),
         port_mappings=() if network.is_internal else read_port_mappings(request),
     )
 
 
 def parse_create_request(definition: JsonFields) -> PodmanNetwork:
     """Parse a `create` request; raise `CniError` if weave does not support its settings."""
-    if any(entry.has("gateway") or entry.has("lease_range") for entry in definition.objects("subnets")):
+    if any(entry.has("gateway") or entry.has("lease_range") for entry in definition.object_list("subnets")):
         raise invalid_config_error(
             "weave chooses the gateway and the addresses on each host; omit --gateway and --ip-range"
         )
-    if definition.fields("ipam_options").text("driver") == "dhcp":
+    if definition.nested_object("ipam_options").get_string("driver") == "dhcp":
         raise invalid_config_error("weave allocates the addresses of its networks; omit --ipam-driver")
-    _refuse_unknown_keys(definition.fields("ipam_options"), {"driver", VERSION_OPTION, NO_DNS_OPTION})
+    _refuse_unknown_keys(definition.nested_object("ipam_options"), {"driver", VERSION_OPTION, NO_DNS_OPTION})
     network = _parse_network(definition, is_legacy=False)
     # Podman's Docker API, which Docker Compose uses, enables DNS only for bridge networks.
-    is_dns_disabled = definition.flag("dns_enabled") is False and not network.is_from_compose
+    is_dns_disabled = definition.get_bool("dns_enabled") is False and not network.is_from_compose
     return replace(network, has_dns=False) if is_dns_disabled else network
 
 
@@ -134,27 +134,27 @@ def _parse_network(definition: JsonFields, *, is_legacy: bool) -> PodmanNetwork:
         if definition.values.get(key) and not is_legacy:
             raise invalid_config_error(f"the driver weave does not support {option} for a network; omit the option")
     _refuse_unknown_keys(definition, {*NETWORK_FIELDS, *UNSUPPORTED_NETWORK_FIELDS})
-    options = definition.fields("options")
+    options = definition.nested_object("options")
     if unknown := sorted(options.values.keys() - OPTIONS):
         raise invalid_config_error(
             f"the driver weave has no option {unknown[0][:80]!r}; its options are {', '.join(OPTIONS)}"
         )
-    is_internal = definition.flag("internal") is True
-    is_from_compose = not COMPOSE_LABELS.isdisjoint(definition.fields("labels").values)
+    is_internal = definition.get_bool("internal") is True
+    is_from_compose = not COMPOSE_LABELS.isdisjoint(definition.nested_object("labels").values)
     wants_default_route = _parse_choice(options, NO_DEFAULT_ROUTE, ("false", "0", "true", "1")) in ("false", "0")
     return PodmanNetwork(
-        name=check_network_name(definition.text("name")),
+        name=check_network_name(definition.get_string("name")),
         subnets=_parse_subnets(definition),
         routes=tuple(_parse_routes(definition)),
         options=options.values,
         mtu=_parse_mtu(options),
         is_internal=is_internal,
-        is_ipv6_enabled=definition.flag("ipv6_enabled") is True,
+        is_ipv6_enabled=definition.get_bool("ipv6_enabled") is True,
         is_from_compose=is_from_compose,
-        is_legacy=is_legacy,
+        is_from_earlier_release=is_legacy,
         has_default_route=wants_default_route and not is_internal,
-        has_dns=not definition.fields("ipam_options").has(NO_DNS_OPTION),
-        has_scoped_aliases=_parse_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
+        has_dns=not definition.nested_object("ipam_options").has(NO_DNS_OPTION),
+        has_network_qualified_aliases=_parse_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
     )
 
 
@@ -167,7 +167,7 @@ def _refuse_unknown_keys(fields: JsonFields, known: Collection[str]) -> None:
 
 
 def _parse_mtu(options: JsonFields) -> int | None:
-    mtu = options.text(MTU).strip() or "0"
+    mtu = options.get_string(MTU).strip() or "0"
     if not (mtu.isascii() and mtu.isdecimal() and int(mtu) <= MAX_MTU):
         raise invalid_config_error(f"the option {MTU}={mtu} should be a number of bytes")
     return int(mtu) or None
@@ -175,14 +175,14 @@ def _parse_mtu(options: JsonFields) -> int | None:
 
 def _parse_choice(options: JsonFields, key: str, choices: Sequence[str]) -> str:
     """Parse an option that must be one of `choices`. The first choice is the default."""
-    value = options.text(key).strip().lower() or choices[0]
+    value = options.get_string(key).strip().lower() or choices[0]
     if value not in choices:
         raise invalid_config_error(f"the option {key}={value} should be one of {', '.join(choices)}")
     return value
 
 
 def _parse_subnets(definition: JsonFields) -> tuple[IPNetwork, ...]:
-    entries = definition.objects("subnets")
+    entries = definition.object_list("subnets")
     for entry in entries:
         _refuse_unknown_keys(entry, {"subnet", "gateway"})  # Podman adds a gateway to each stored subnet
     subnets = tuple(subnet for entry in entries if (subnet := entry.network("subnet")) is not None)
@@ -192,9 +192,9 @@ def _parse_subnets(definition: JsonFields) -> tuple[IPNetwork, ...]:
 
 
 def _parse_routes(definition: JsonFields) -> Iterator[SpecRoute]:
-    for route in definition.objects("routes"):
+    for route in definition.object_list("routes"):
         _refuse_unknown_keys(route, {"destination", "gateway", "metric", "route_type"})
-        if (route_type := route.text("route_type")) not in ("", "unicast"):
+        if (route_type := route.get_string("route_type")) not in ("", "unicast"):
             raise invalid_config_error(f"the driver weave does not support {route_type} routes; omit that --route")
         destination = route.network("destination")
         gateway = route.address("gateway")
@@ -232,12 +232,12 @@ def has_usable_name_server(host_servers: Collection[str]) -> bool:
 def read_port_mappings(request: JsonFields) -> tuple[PortMapping, ...]:
     """Return the published ports of a `setup` request; raise `CniError` if one is invalid."""
     mappings = []
-    for mapping in request.objects("port_mappings"):
+    for mapping in request.object_list("port_mappings"):
         _refuse_unknown_keys(mapping, {"host_ip", "host_port", "container_port", "protocol", "range"})
         host_port = mapping.number("host_port", MAX_PORT) or 0
         port = mapping.number("container_port", MAX_PORT) or 0
         count = mapping.number("range", MAX_PORT) or 1
-        protocols = (mapping.text("protocol") or "tcp").split(",")
+        protocols = (mapping.get_string("protocol") or "tcp").split(",")
         if not host_port or not port or max(host_port, port) + count - 1 > MAX_PORT or set(protocols) - {*PROTOCOLS}:
             raise invalid_config_error(
                 f"cannot publish port {host_port}:{port}/{','.join(protocols)}: use ports from 1 to "

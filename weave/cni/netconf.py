@@ -64,7 +64,7 @@ class IpamConf:
 class RateLimitConf:
     """The bandwidth limit of one direction: the rate in bit/s and the burst size in bits; 0 means no limit."""
 
-    rate: int = 0
+    rate_bps: int = 0
     burst: int = 0
 
 
@@ -78,7 +78,7 @@ class Bandwidth:
 
     def __bool__(self) -> bool:
         """Return whether an ingress or egress bandwidth limit is set."""
-        return bool(self.ingress.rate or self.egress.rate)
+        return bool(self.ingress.rate_bps or self.egress.rate_bps)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class NetConf:
 @lru_cache(_KEPT)
 def _parse_version_cached(data: bytes) -> str:
     try:
-        return decode_config(data).text("cniVersion") or OLDEST
+        return decode_config(data).get_string("cniVersion") or OLDEST
     except CniError:
         match = _VERSION.search(data)
         return OLDEST if match is None else match[1].decode()
@@ -147,28 +147,28 @@ def read_netconf_for_del(data: bytes) -> NetConf:
 @lru_cache(_KEPT)
 def _read_netconf(data: bytes) -> NetConf:
     top = decode_config(data)
-    ipam = _read_ipam(top.fields("ipam"))
-    runtime = top.fields("runtimeConfig")
-    args = top.fields("args").fields("cni")
+    ipam = _read_ipam(top.nested_object("ipam"))
+    runtime = top.nested_object("runtimeConfig")
+    args = top.nested_object("args").nested_object("cni")
     return NetConf(
-        version=top.text("cniVersion") or OLDEST,
-        name=check_network_name(top.text("name")),
-        bridge=top.text("bridge"),
+        version=top.get_string("cniVersion") or OLDEST,
+        name=check_network_name(top.get_string("name")),
+        bridge=top.get_string("bridge"),
         mtu=top.number("mtu", MAX_MTU) or None,
-        hairpin=top.flag("hairpinMode") is not False,
-        is_gateway=top.flag("isGateway"),
-        is_default_gateway=top.flag("isDefaultGateway"),
-        ip_masq=top.flag("ipMasq"),
-        registers_pod_names=top.flag("podNames") is True,
-        uses_weave_dns=top.flag("weaveDNS") is True,
+        hairpin=top.get_bool("hairpinMode") is not False,
+        is_gateway=top.get_bool("isGateway"),
+        is_default_gateway=top.get_bool("isDefaultGateway"),
+        ip_masq=top.get_bool("ipMasq"),
+        registers_pod_names=top.get_bool("podNames") is True,
+        uses_weave_dns=top.get_bool("weaveDNS") is True,
         ipam=ipam,
-        dns=_read_runtime_dns(runtime.fields("dns")).with_defaults(read_dns(top.fields("dns"))),
+        dns=_read_runtime_dns(runtime.nested_object("dns")).with_defaults(read_dns(top.nested_object("dns"))),
         addresses=_read_addresses(runtime, "ips") or _read_addresses(args, "ips") or ipam.addresses,
-        mac=runtime.text("mac") or args.text("mac"),
-        aliases=_read_aliases(runtime, top.text("name")),
-        bandwidth=_read_bandwidth(runtime.fields("bandwidth")),
+        mac=runtime.get_string("mac") or args.get_string("mac"),
+        aliases=_read_aliases(runtime, top.get_string("name")),
+        bandwidth=_read_bandwidth(runtime.nested_object("bandwidth")),
         labels=_read_labels(args),
-        previous_result=read_result(top.fields("prevResult")) if top.has("prevResult") else None,
+        previous_result=read_result(top.nested_object("prevResult")) if top.has("prevResult") else None,
         valid_attachments=_read_valid_attachments(top),
     )
 
@@ -186,14 +186,14 @@ def check_network_name(name: str) -> str:
 
 
 def _read_ipam(fields: JsonFields) -> IpamConf:
-    kind = fields.text("type")
+    kind = fields.get_string("type")
     if kind:
         check_plugin_name(kind, "ipam.type")
     if not IpamConf(kind).is_weave_ipam:
         return IpamConf(kind)
     subnets = _require_one_subnet_per_family([fields.network("subnet"), fields.network("subnet6")], "ipam.subnet")
     gateways = [gateway for gateway in (fields.address("gateway"), fields.address("gateway6")) if gateway is not None]
-    routes = tuple(read_route(route) for route in fields.objects("routes")) if fields.has("routes") else None
+    routes = tuple(read_route(route) for route in fields.object_list("routes")) if fields.has("routes") else None
     unused = tuple(sorted(fields.key_path(key)[:80] for key in fields.values.keys() - _IPAM_KEYS))
     return IpamConf(kind, subnets, tuple(gateways), routes, _read_addresses(fields, "ips"), unused)
 
@@ -221,7 +221,7 @@ def _require_one_subnet_per_family(candidates: list[IPNetwork | None], subject: 
 
 
 def _read_addresses(fields: JsonFields, key: str) -> tuple[RequestedAddress, ...]:
-    return tuple(dict.fromkeys(parse_requested_address(text, fields.key_path(key)) for text in fields.texts(key)))
+    return tuple(dict.fromkeys(parse_requested_address(text, fields.key_path(key)) for text in fields.get_strings(key)))
 
 
 def parse_requested_address(text: str, field_path: str) -> RequestedAddress:
@@ -236,7 +236,7 @@ def parse_requested_address(text: str, field_path: str) -> RequestedAddress:
 
 
 def _read_runtime_dns(fields: JsonFields) -> DnsSettings:
-    return DnsSettings(fields.texts("servers"), "", fields.texts("searches"), fields.texts("options"))
+    return DnsSettings(fields.get_strings("servers"), "", fields.get_strings("searches"), fields.get_strings("options"))
 
 
 def _read_bandwidth(fields: JsonFields) -> Bandwidth:
@@ -256,12 +256,12 @@ def _read_rate_limit(fields: JsonFields, direction: str) -> RateLimitConf:
 def _read_aliases(runtime: JsonFields, network: str) -> tuple[str, ...]:
     """Parse a container's DNS aliases: a single list from CNI, or one list per network from Podman."""
     if isinstance(runtime.values.get("aliases"), dict):
-        return runtime.fields("aliases").texts(network)
-    return runtime.texts("aliases")
+        return runtime.nested_object("aliases").get_strings(network)
+    return runtime.get_strings("aliases")
 
 
 def _read_labels(args: JsonFields) -> dict[str, str]:
-    return {label.text("key"): label.text("value") for label in args.objects("labels")}
+    return {label.get_string("key"): label.get_string("value") for label in args.object_list("labels")}
 
 
 def _read_valid_attachments(root: JsonFields) -> frozenset[tuple[str, str]] | None:
@@ -269,5 +269,6 @@ def _read_valid_attachments(root: JsonFields) -> frozenset[tuple[str, str]] | No
     if not root.has(key):
         return None
     return frozenset(
-        (attachment.text("containerID"), attachment.text("ifname")) for attachment in root.objects(key, MAX_ATTACHMENTS)
+        (attachment.get_string("containerID"), attachment.get_string("ifname"))
+        for attachment in root.object_list(key, MAX_ATTACHMENTS)
     )

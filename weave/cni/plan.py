@@ -32,7 +32,7 @@ class CniSettings:
     """The weave DNS domain; empty if DNS is disabled."""
 
 
-def check_bridge(conf: NetConf, host: CniSettings) -> None:
+def check_bridge_name(conf: NetConf, host: CniSettings) -> None:
     """Raise `CniError` if the CNI configuration names a bridge other than the router's bridge."""
     if conf.bridge and conf.bridge != host.bridge:
         raise invalid_config_error(

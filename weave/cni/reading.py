@@ -57,7 +57,7 @@ class JsonFields:
         """Return a copy of this object that lacks a key."""
         return JsonFields({name: value for name, value in self.values.items() if name != key}, self._field_path)
 
-    def text(self, key: str) -> str:
+    def get_string(self, key: str) -> str:
         """Return the string value of a JSON key; empty if the key is absent."""
         value = self.values.get(key)
         if value is None:
@@ -68,7 +68,7 @@ class JsonFields:
             )
         return value
 
-    def flag(self, key: str) -> bool | None:
+    def get_bool(self, key: str) -> bool | None:
         """Return the boolean value of a JSON key; None if the key is absent."""
         value = self.values.get(key)
         if value is not None and not isinstance(value, bool):
@@ -84,7 +84,7 @@ class JsonFields:
             raise invalid_config_error(f"{self.key_path(key)} must be an integer from 0 to {maximum}")
         return value
 
-    def fields(self, key: str) -> "JsonFields":
+    def nested_object(self, key: str) -> "JsonFields":
         """Return the JSON object under a key; empty if the key is absent."""
         value = self.values.get(key)
         if value is None:
@@ -93,14 +93,14 @@ class JsonFields:
             raise invalid_config_error(f"{self.key_path(key)} should be an object")
         return JsonFields(value, self.key_path(key))
 
-    def texts(self, key: str) -> tuple[str, ...]:
+    def get_strings(self, key: str) -> tuple[str, ...]:
         """Return a list of strings, empty if the key is absent."""
         texts = []
         for number, element in enumerate(self._read_list(key)):
-            texts.append(JsonFields({"": element}, f"{self.key_path(key)}[{number}]").text(""))
+            texts.append(JsonFields({"": element}, f"{self.key_path(key)}[{number}]").get_string(""))
         return tuple(texts)
 
-    def objects(self, key: str, maximum: int = MAX_ITEMS) -> list["JsonFields"]:
+    def object_list(self, key: str, maximum: int = MAX_ITEMS) -> list["JsonFields"]:
         """Return the JSON objects listed under a key; empty if the key is absent. More than `maximum` is an error."""
         objects = []
         for number, element in enumerate(self._read_list(key, maximum)):
@@ -122,7 +122,7 @@ class JsonFields:
         return self._parse_value(key, parse_network)
 
     def _parse_value(self, key: str, parse: Callable[[str], T]) -> T | None:
-        text = self.text(key)
+        text = self.get_string(key)
         if not text:
             return None
         try:

@@ -105,7 +105,7 @@ def parse_cni_call(request: RawCniRequest) -> CniCall:
     return _build_call(verb, request, conf)
 
 
-def environment_to_call(request: RawCniRequest, conf: NetConf) -> CniCall:
+def cni_call_from_environment(request: RawCniRequest, conf: NetConf) -> CniCall:
     """Build a CNI call from a request's environment variables; raise `CniError` if they are invalid.
 
     This function is for requests whose standard input is not a CNI configuration. It uses `conf` instead.

@@ -103,14 +103,14 @@ def read_result(fields: JsonFields) -> CniResult:
         return _read_legacy_result(fields)
     interfaces = tuple(
         ResultInterface(
-            entry.text("name"),
-            entry.text("mac"),
+            entry.get_string("name"),
+            entry.get_string("mac"),
             entry.number("mtu", MAX_NUMBER) or 0,
-            entry.text("sandbox"),
-            entry.text("socketPath"),
-            entry.text("pciID"),
+            entry.get_string("sandbox"),
+            entry.get_string("socketPath"),
+            entry.get_string("pciID"),
         )
-        for entry in fields.objects("interfaces")
+        for entry in fields.object_list("interfaces")
     )
     addresses = tuple(
         ResultAddress(
@@ -118,9 +118,9 @@ def read_result(fields: JsonFields) -> CniResult:
             entry.address("gateway"),
             _read_interface_index(entry, len(interfaces)),
         )
-        for entry in fields.objects("ips")
+        for entry in fields.object_list("ips")
     )
-    return CniResult(interfaces, addresses, _read_routes(fields), read_dns(fields.fields("dns")))
+    return CniResult(interfaces, addresses, _read_routes(fields), read_dns(fields.nested_object("dns")))
 
 
 def _read_interface_index(entry: JsonFields, count: int) -> int | None:
@@ -131,12 +131,12 @@ def _read_interface_index(entry: JsonFields, count: int) -> int | None:
 
 
 def _read_legacy_result(fields: JsonFields) -> CniResult:
-    sections = [fields.fields(key) for key in ("ip4", "ip6") if fields.has(key)]
+    sections = [fields.nested_object(key) for key in ("ip4", "ip6") if fields.has(key)]
     addresses = tuple(
         ResultAddress(_read_required_cidr(section, "ip"), section.address("gateway")) for section in sections
     )
     routes = tuple(route for section in sections for route in _read_routes(section))
-    return CniResult((), addresses, routes, read_dns(fields.fields("dns")))
+    return CniResult((), addresses, routes, read_dns(fields.nested_object("dns")))
 
 
 def _read_required_cidr(entry: JsonFields, key: str) -> IPInterface:
@@ -147,7 +147,7 @@ def _read_required_cidr(entry: JsonFields, key: str) -> IPInterface:
 
 
 def _read_routes(fields: JsonFields) -> tuple[ResultRoute, ...]:
-    return tuple(read_route(entry) for entry in fields.objects("routes"))
+    return tuple(read_route(entry) for entry in fields.object_list("routes"))
 
 
 def read_route(entry: JsonFields) -> ResultRoute:
@@ -167,7 +167,10 @@ def read_route(entry: JsonFields) -> ResultRoute:
 def read_dns(fields: JsonFields) -> DnsSettings:
     """Parse the DNS settings in a CNI result or configuration."""
     return DnsSettings(
-        fields.texts("nameservers"), fields.text("domain"), fields.texts("search"), fields.texts("options")
+        fields.get_strings("nameservers"),
+        fields.get_string("domain"),
+        fields.get_strings("search"),
+        fields.get_strings("options"),
     )
 
 

@@ -111,27 +111,27 @@ def _parse_json_form(text: str, namespace: str) -> tuple[NetworkSelection, ...]:
         raise InvalidNetworkSelection(f"the value is not valid JSON: {exc}") from exc
     if not isinstance(value, list):
         raise InvalidNetworkSelection('its JSON should be a list of networks, like [{"name": "cameras"}]')
-    return tuple(_read_selection(entry, namespace) for entry in JsonFields({"networks": value}).objects("networks"))
+    return tuple(_read_selection(entry, namespace) for entry in JsonFields({"networks": value}).object_list("networks"))
 
 
 def _read_selection(entry: JsonFields, namespace: str) -> NetworkSelection:
-    name = entry.text("name")
+    name = entry.get_string("name")
     if not name:
         raise InvalidNetworkSelection(f"{entry.key_path('name')} is missing")
-    interface = entry.text("interface") or entry.text("interfaceRequest")
+    interface = entry.get_string("interface") or entry.get_string("interfaceRequest")
     if interface:
         check_interface_name(interface)
     _check_addresses(entry)
-    gateways = entry.texts("default-route")
+    gateways = entry.get_strings("default-route")
     read_gateways(gateways)
     capabilities = {capability: entry.values[key] for key, capability in CAPABILITIES.items() if entry.values.get(key)}
-    given = entry.text("namespace")
+    given = entry.get_string("namespace")
     return NetworkSelection(
         _check_name(given, given) if given else namespace,
         _check_name(name, name),
         interface,
         capabilities,
-        entry.fields("cni-args").values,
+        entry.nested_object("cni-args").values,
         gateways,
     )
 
@@ -141,15 +141,15 @@ def _check_addresses(entry: JsonFields) -> None:
 
     The CNI plugins would reject invalid values later, but with unclear error messages.
     """
-    for text in entry.texts("ips"):
+    for text in entry.get_strings("ips"):
         try:
             parse_interface(text) if "/" in text else parse_address(text)
         except LocalError as exc:
             raise InvalidNetworkSelection(f"{entry.key_path('ips')}: {exc}") from exc
-    mac = entry.text("mac")
+    mac = entry.get_string("mac")
     if mac and not _MAC.fullmatch(mac):
         raise InvalidNetworkSelection(
             f"{entry.key_path('mac')} {mac[:40]!r} is not a MAC address; write it like 02:42:ac:11:00:02"
         )
-    entry.objects("portMappings")
-    entry.fields("bandwidth")
+    entry.object_list("portMappings")
+    entry.nested_object("bandwidth")

@@ -26,7 +26,7 @@ def require_command_support(version: str, verb: str) -> None:
             f"supported versions: {', '.join(VERSIONS)}",
         )
     first = {"CHECK": _FIRST_WITH_CHECK, "GC": _FIRST_WITH_DETAILS, "STATUS": _FIRST_WITH_DETAILS}.get(verb, OLDEST)
-    if not _is_at_least(version, first):
+    if not _is_version_at_least(version, first):
         raise CniError(
             ErrorCode.INCOMPATIBLE_VERSION,
             f"{verb} needs cniVersion {first} or newer, but the configuration has {version}",
@@ -35,23 +35,23 @@ def require_command_support(version: str, verb: str) -> None:
 
 def supports_check(version: str) -> bool:
     """Return whether plugins can be called with CHECK (from 0.4.0)."""
-    return _is_at_least(version, _FIRST_WITH_CHECK)
+    return _is_version_at_least(version, _FIRST_WITH_CHECK)
 
 
 def result_has_interfaces(version: str) -> bool:
     """Return whether results list the interfaces and all addresses (from 0.3.0)."""
-    return _is_at_least(version, _FIRST_WITH_INTERFACES)
+    return _is_version_at_least(version, _FIRST_WITH_INTERFACES)
 
 
 def result_has_ip_version(version: str) -> bool:
     """Return whether each address in a result has a key `version`, "4" or "6" (0.3.0 to 0.4.0)."""
-    return result_has_interfaces(version) and not _is_at_least(version, _FIRST_WITHOUT_FAMILY)
+    return result_has_interfaces(version) and not _is_version_at_least(version, _FIRST_WITHOUT_FAMILY)
 
 
 def result_has_mtu_and_route_options(version: str) -> bool:
     """Return whether interfaces in a result have an MTU, and routes have options (from 1.1.0)."""
-    return _is_at_least(version, _FIRST_WITH_DETAILS)
+    return _is_version_at_least(version, _FIRST_WITH_DETAILS)
 
 
-def _is_at_least(version: str, first: str) -> bool:
+def _is_version_at_least(version: str, first: str) -> bool:
     return VERSIONS.index(version) >= VERSIONS.index(first)

@@ -2,24 +2,34 @@
 
 from weave.config.settings import Settings
 from weave.net.crypt.limits import WIREGUARD_PORT_OFFSET
-from weave.net.host_firewall.manual import manual_instructions
-from weave.net.model import OpenPort
+from weave.net.host_firewall.manual import manual_firewall_instructions
+from weave.net.model import RequiredInboundPort
 
 DNS_PORT = 53
 
 
-def open_ports(settings: Settings) -> tuple[OpenPort, ...]:
+def open_ports(settings: Settings) -> tuple[RequiredInboundPort, ...]:
     """Return the ports and protocols that this host's firewall must accept from containers and other hosts."""
-    names = [OpenPort(protocol, DNS_PORT, is_for_containers=True) for protocol in ("udp", "tcp") if not settings.no_dns]
-    vxlan = [] if settings.no_vxlan else [OpenPort("udp", settings.vxlan_port)]
+    names = [
+        RequiredInboundPort(protocol, DNS_PORT, is_used_by_containers=True)
+        for protocol in ("udp", "tcp")
+        if not settings.no_dns
+    ]
+    vxlan = [] if settings.no_vxlan else [RequiredInboundPort("udp", settings.vxlan_port)]
     tunnels = (
-        [OpenPort("udp", settings.vxlan_port + WIREGUARD_PORT_OFFSET), OpenPort("esp")]
+        [RequiredInboundPort("udp", settings.vxlan_port + WIREGUARD_PORT_OFFSET), RequiredInboundPort("esp")]
         if settings.passwords and not settings.no_vxlan
         else []
     )
-    return *names, OpenPort("tcp", settings.port), OpenPort("udp", settings.port), *vxlan, *tunnels
+    return (
+        *names,
+        RequiredInboundPort("tcp", settings.port),
+        RequiredInboundPort("udp", settings.port),
+        *vxlan,
+        *tunnels,
+    )
 
 
 def manual_firewall_rules(settings: Settings) -> str:
     """Return the firewall rules that an operator must add when the router runs with `--no-host-firewall`."""
-    return manual_instructions(settings.bridge, settings.ipalloc_range, open_ports(settings))
+    return manual_firewall_instructions(settings.bridge, settings.ipalloc_range, open_ports(settings))

@@ -35,7 +35,7 @@ from weave.net.crypt.limits import PROBE_PORT_OFFSET
 from weave.net.limits import MAX_MTU, MIN_MTU
 from weave.net.model import DatapathConfig
 from weave.net.naming import HOST_PREFIX, validate_interface_name
-from weave.nft.hooks import is_quotable
+from weave.nft.hooks import is_quotable_ifname
 from weave.system.router_command import SERVICE_OPTIONS
 from weave.system.text_files import FileRefused, decode_text, read_file
 
@@ -477,7 +477,7 @@ def _check_bridge_name(name: str, vxlan_port: int) -> str:
         validate_interface_name(name)
     except LocalError as exc:
         raise LocalError(f"--bridge {exc}".replace("try eth0 or ethwe", "try weave")) from exc
-    if not is_quotable(name):
+    if not is_quotable_ifname(name):
         raise LocalError(
             f"--bridge {name!r} has a quote, backslash or asterisk, which nftables cannot match; choose another name"
         )

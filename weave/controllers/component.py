@@ -38,7 +38,7 @@ class Component:
     """Loads the stored state after a restart. The components recover one at a time."""
     tasks: tuple[Callable[..., Awaitable[Any]], ...] = ()
     """Started in this order by `nursery.start`, once all components have recovered."""
-    leave: Callable[[], Awaitable[None]] | None = None
+    on_graceful_shutdown: Callable[[], Awaitable[None]] | None = None
     """Called during a graceful shutdown, while the mesh is still connected."""
     channel_handlers: Mapping[str, Callable[[Sequence[ChannelChange]], None]] = field(default_factory=dict)
     """The handlers of changed gossip entries, by channel."""
@@ -115,8 +115,8 @@ class ComponentRegistry:
         """Run the graceful shutdown of all components concurrently."""
         async with trio.open_nursery() as nursery:
             for component in self.components:
-                if component.leave is not None:
-                    nursery.start_soon(component.leave)
+                if component.on_graceful_shutdown is not None:
+                    nursery.start_soon(component.on_graceful_shutdown)
 
     def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         """Dispatch changed gossip entries by channel. Ignore unknown channels, which newer versions may have."""
@@ -176,7 +176,7 @@ class ComponentRegistry:
         """Return the addresses of a name in the weave domain that the status report does not list."""
         return [address for component in self.components for address in component.resolve_name(fqdn)]
 
-    def refusal_counts(self) -> Counter[str]:
+    def rejected_message_counts(self) -> Counter[str]:
         """Return the counts of rejected gossip entries and peer messages, by reason."""
         return sum((component.refusal_counts() for component in self.components), Counter[str]())
 

@@ -28,10 +28,10 @@ class MirroredStore:
     async def read(self, table: str) -> dict[bytes, bytes]:
         """Return all rows of the table, and make the state file and the mirror equal."""
         copies = self._runtime_copies_of(table)
-        if self._is_outdated and (mirrored := [_decode_copy(table, value) for value in copies.read()]):
+        if self._is_outdated and (mirrored := [_decode_mirrored_row(table, value) for value in copies.read()]):
             await self._store.commit(mirrored)
         rows = await self._store.read(table)
-        copies.retain(rows)
+        copies.retain_only(rows)
         for key, value in rows.items():
             copies.write(key, pack([key, value]))
         return rows
@@ -49,6 +49,6 @@ class MirroredStore:
         return ChecksummedFileStore(self._control_socket, f"{DIRECTORY}/{table}")
 
 
-def _decode_copy(table: str, copy: bytes) -> Put:
+def _decode_mirrored_row(table: str, copy: bytes) -> Put:
     key, value = (expect_bytes(field, "a mirrored row") for field in expect_list(unpack(copy), "a row", size=2))
     return Put(table, key, value)

@@ -1,7 +1,7 @@
 """The initial sync event: set when this router has received its peers' state after start-up.
 
 A restarted router knows nothing of the other hosts at first. A controller that reconciled then would remove their
-backends, names or egress clients from the kernel. So it leaves the kernel state alone until `InitialSync` is set.
+backends, names or egress clients from the kernel. So it leaves the kernel state alone until `InitialGossipSync` is set.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ SYNC_TIMEOUT_S = 10.0
 """If the sync is not complete within this time, the router continues with the state that it has."""
 
 
-class InitialSync:
+class InitialGossipSync:
     """An event that is set when the first gossip exchanges have ended, or `SYNC_TIMEOUT_S` after start-up."""
 
     def __init__(self, local_peer: PeerName, *, expects_peers: bool, is_exchanging: Callable[[], bool] = bool) -> None:
@@ -46,9 +46,9 @@ class InitialSync:
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Record the reachable peers."""
         if reachable - {self._local_peer}:
-            self.set_connected()
+            self.mark_peer_connected()
 
-    def set_connected(self) -> None:
+    def mark_peer_connected(self) -> None:
         """Start the time in which the peers' state arrives."""
         self._has_peer.set()
 

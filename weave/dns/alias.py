@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from weave.dns import rtypes
 from weave.dns.labels import labels_to_wire
 from weave.dns.message import OWNER_IS_QUESTION, RD, Query, Reply, encode_record, encode_reply
-from weave.dns.relay import BadReply, read_reply, servfail, upstream_query
+from weave.dns.relay import BadReply, build_upstream_query, read_reply, servfail
 
 _RDATA_AFTER_TTL = 6
 _ADDRESSES = (rtypes.A, rtypes.AAAA)
@@ -26,7 +26,7 @@ class CnameQuery:
     target: bytes
     """The CNAME target, in wire format."""
     ttl: int
-    chain: tuple[bytes, ...] = ()
+    intermediate_names: tuple[bytes, ...] = ()
     """The intermediate local names of the CNAME chain, in order."""
 
     @property
@@ -36,7 +36,7 @@ class CnameQuery:
 
     def with_target(self, target: bytes) -> "CnameQuery":
         """Return a copy of this alias whose CNAME chain is extended to `target`."""
-        return replace(self, target=target, chain=(*self.chain, self.target))
+        return replace(self, target=target, intermediate_names=(*self.intermediate_names, self.target))
 
     @property
     def target_query(self) -> Query:
@@ -52,7 +52,7 @@ class CnameQuery:
 
     def merge_reply(self, reply: bytes) -> bytes:
         """Build the client's reply: the CNAME chain, followed by the answer for the CNAME target."""
-        outgoing = upstream_query(self.target_query)
+        outgoing = build_upstream_query(self.target_query)
         try:
             upstream_reply = read_reply(reply, outgoing)
         except BadReply:
@@ -73,8 +73,8 @@ class CnameQuery:
     @property
     def records(self) -> list[bytes]:
         """Return the CNAME records."""
-        owners = (OWNER_IS_QUESTION, *self.chain)
-        targets = (*self.chain, self.target)
+        owners = (OWNER_IS_QUESTION, *self.intermediate_names)
+        targets = (*self.intermediate_names, self.target)
         return [
             encode_record(owner, rtypes.CNAME, self.ttl, target) for owner, target in zip(owners, targets, strict=True)
         ]

@@ -126,6 +126,6 @@ class ContainerDnsView:
 
         The TC bit is cleared, because the client's retry over TCP would reach its name server instead of weave.
         """
-        encoded = bytearray(encode_reply(query, reply, query.udp_limit))
+        encoded = bytearray(encode_reply(query, reply, query.max_udp_reply_bytes))
         encoded[TC_AT] &= ~TC_BIT
         return bytes(encoded)

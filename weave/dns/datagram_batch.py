@@ -109,7 +109,7 @@ class DatagramBatch:
         """Send the queued replies without blocking; return the number of dropped replies."""
         first = 0
         end = self._unsent
-        lost = 0 if self._reply_cache is None else self._reply_cache.take_unsent_count()
+        lost = 0 if self._reply_cache is None else self._reply_cache.take_send_failure_count()
         self._unsent = 0
         while first < end:
             sent = sendmmsg(

@@ -61,7 +61,7 @@ def decode_name_entry(key: bytes, value: bytes) -> NameEntry:
     return entry
 
 
-def check_registration(container: str, address: IPAddress) -> None:
+def validate_dns_record(container: str, address: IPAddress) -> None:
     """Raise `LocalError` if other peers would reject a DNS record with this container id or address."""
     if len(container) > MAX_CONTAINER_ID or not container.isprintable():
         raise LocalError(f"the container id {container[:40]!r} must be at most {MAX_CONTAINER_ID} printable characters")

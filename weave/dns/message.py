@@ -89,7 +89,7 @@ class Query:
         return tuple(label.lower() for label in self.name)
 
     @property
-    def udp_limit(self) -> int:
+    def max_udp_reply_bytes(self) -> int:
         """Return the size of the largest UDP reply that both the client and this server support."""
         return (
             PLAIN_UDP_BYTES

@@ -33,7 +33,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.api.exports import CLUSTERSET_DOMAIN
 from weave.dns import rtypes
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.entry import SERVICE, NameEntry, check_registration, decode_name_entry, encode_name_entry
+from weave.dns.entry import SERVICE, NameEntry, decode_name_entry, encode_name_entry, validate_dns_record
 from weave.dns.finding import FOREIGN, LookupOutcome, LookupResult
 from weave.dns.joined import JoinedClusterRecords
 from weave.dns.labels import (
@@ -249,7 +249,7 @@ class RecordStore:
         The catalogue does not change yet: the caller stores the entry and then passes it to `entries_changed`.
         """
         name = qualify_name(fqdn, self.domain)
-        check_registration(container, address)
+        validate_dns_record(container, address)
         return encode_name_entry(NameEntry(name, address, container))
 
     def remove(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> list[bytes]:

@@ -78,7 +78,7 @@ class UpstreamReply:
         return self.rcode in (rtypes.NOERROR, rtypes.NXDOMAIN) and not self.is_truncated
 
 
-def upstream_query(query: Query) -> UpstreamQuery:
+def build_upstream_query(query: Query) -> UpstreamQuery:
     """Return the upstream query for a client's query."""
     return UpstreamQuery(query.question, query.flags & (RD | CD), query.edns is not None and query.edns.wants_dnssec)
 

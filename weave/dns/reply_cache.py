@@ -95,7 +95,7 @@ class NativeReplyCache:
         count = self._library.serve_queries(self._pointer, descriptor, queries_pointer, replies_pointer, now)
         return count, self._head.others[: self._head.other_count] if count > 0 else []
 
-    def take_unsent_count(self) -> int:
+    def take_send_failure_count(self) -> int:
         """Return how many replies could not be sent since the last call."""
         lost = self._head.lost
         self._head.lost = 0

@@ -59,12 +59,12 @@ class ForwardedQuery:
     alias: CnameQuery | None = None
     """The client's original query, if `query` is for a CNAME target."""
 
-    def client_reply(self, reply: bytes) -> bytes:
+    def build_client_reply(self, reply: bytes) -> bytes:
         """Return the reply for the client: the upstream reply, preceded by the local CNAME chain if there is one."""
         return reply if self.alias is None else self.alias.merge_reply(reply)
 
 
-class CachedReplies:
+class RoundRobinReplies:
     """The cached wire-format replies to one query, without message ids: one for each round-robin rotation."""
 
     __slots__ = ("hits", "kind", "rotation")
@@ -92,7 +92,7 @@ class Responder:
         """
         self._record_store = record_store
         self._generation = record_store.generation
-        self._reply_cache: dict[bytes, CachedReplies] = {}
+        self._reply_cache: dict[bytes, RoundRobinReplies] = {}
         self._reply_cache_bytes = 0
         self._clients: tuple[IPNetwork, ...] = ()
         self._allowed_sources: set[str] = set()
@@ -171,7 +171,7 @@ class Responder:
         except BadQuery as bad:
             self._counts["other", rtypes.rcode_name(bad.rcode)] += 1
             return encode_error(data, bad.rcode)
-        limit = query.udp_limit if is_datagram else MAX_TCP_BYTES
+        limit = query.max_udp_reply_bytes if is_datagram else MAX_TCP_BYTES
         error = self._error_reply(query, source)
         if error is not None:
             return self._encode_and_count(query, error, limit)
@@ -213,7 +213,7 @@ class Responder:
         """Follow a CNAME chain; return the reply, or a query to forward if the target is outside the local zones."""
         target = self._lookup(alias.target_query) if alias.needs_target_records else None
         while target is not None and target.rtype == rtypes.CNAME:
-            if len(alias.chain) == MAX_ALIASES:
+            if len(alias.intermediate_names) == MAX_ALIASES:
                 return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_bytes)
             alias = alias.with_target(target.rdatas[0])
             target = self._lookup(alias.target_query)
@@ -244,7 +244,9 @@ class Responder:
         count = min(size, MAX_ROTATIONS)
         start = self._next_round_robin_offset()
         turns = [start + step * size // count for step in range(count)]
-        replies = [encode_reply(query, self._authoritative_reply(result, turn), query.udp_limit) for turn in turns]
+        replies = [
+            encode_reply(query, self._authoritative_reply(result, turn), query.max_udp_reply_bytes) for turn in turns
+        ]
         rcode = rtypes.NXDOMAIN if result.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
         kind = rtypes.type_name(query.qtype), rtypes.rcode_name(rcode)
         self._counts[kind] += 1
@@ -258,7 +260,7 @@ class Responder:
         ):
             self._flush_reply_cache()
         self._reply_cache_bytes += capacity
-        cached = CachedReplies([reply[2:] for reply in replies], kind)
+        cached = RoundRobinReplies([reply[2:] for reply in replies], kind)
         self._reply_cache[data[2:]] = cached
         return data[:2] + next(cached.rotation)
 

@@ -97,7 +97,7 @@ class DnsServer:
     # --- status -------------------------------------------------------------------------------------------------
 
     @property
-    def bound(self) -> Mapping[IPAddress, int]:
+    def bound_addresses(self) -> Mapping[IPAddress, int]:
         """Return the currently bound listen addresses, each with the port to which clients send queries."""
         ports = {address: served.bound_port for address, served in self._listeners.items()}
         return {address: self._config.port or port for address, port in ports.items() if port is not None}
@@ -181,31 +181,31 @@ class DnsServer:
                 nursery.start_soon(udp.run)
                 nursery.start_soon(tcp.run)
         finally:
-            udp.answer_queued()
+            udp.answer_queued_queries()
 
     def _forward_datagram(self, nursery: trio.Nursery, forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
         known = self._upstream.cached_reply(forward.query, forward.max_bytes)
         if known is not None:
-            reply = forward.client_reply(known[0])
+            reply = forward.build_client_reply(known[0])
             self._responder.cache_forwarded_reply(forward, data, reply, expires_at=known[1])
             send(reply)
         elif self._pending_forwards >= MAX_FORWARDED:
             self._drops["forwarded"] += 1
-            send(forward.client_reply(servfail(forward.query)))
+            send(forward.build_client_reply(servfail(forward.query)))
         else:
             self._pending_forwards += 1
             nursery.start_soon(self._resolve_and_send_udp, forward, send)
 
     async def _resolve_and_send_udp(self, forward: ForwardedQuery, send: SendReply) -> None:
         try:
-            send(forward.client_reply(await self._upstream.resolve(forward.query, forward.max_bytes)))
+            send(forward.build_client_reply(await self._upstream.resolve(forward.query, forward.max_bytes)))
         finally:
             self._pending_forwards -= 1
 
     async def _resolve(self, forward: ForwardedQuery) -> bytes:
         known = self._upstream.cached_reply(forward.query, forward.max_bytes)
         reply = known[0] if known is not None else await self._upstream.resolve(forward.query, forward.max_bytes)
-        return forward.client_reply(reply)
+        return forward.build_client_reply(reply)
 
     def _report_listen_error(self, address: IPAddress, problem: str | None) -> None:
         if problem is None:

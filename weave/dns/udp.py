@@ -39,7 +39,7 @@ class UdpListener:
             await trio.lowlevel.wait_readable(self._sock)
             self._drain()
 
-    def answer_queued(self) -> None:
+    def answer_queued_queries(self) -> None:
         """Answer the queued queries just before the socket is closed, so that their clients do not time out."""
         with suppress(OSError):
             self._drain()

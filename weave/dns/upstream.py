@@ -16,7 +16,7 @@ from random import Random
 
 import trio
 
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.dns.limits import (
     MAX_FORWARDED,
     MAX_RESOLV_CONF_BYTES,
@@ -32,10 +32,10 @@ from weave.dns.relay import (
     UpstreamQuery,
     UpstreamReply,
     build_client_reply,
+    build_upstream_query,
     is_reply_to,
     read_reply,
     servfail,
-    upstream_query,
 )
 from weave.dns.resolv_conf import UpstreamServers, name_servers
 from weave.dns.rtypes import AAAA, FORMERR, NOTIMP, A
@@ -92,13 +92,13 @@ class Forwarder:
             await self._reload_resolv_conf()
             task_status.started()
             while True:
-                await sleep_aligned(RESOLV_CONF_INTERVAL_S)
+                await sleep_aligned_to_second(RESOLV_CONF_INTERVAL_S)
                 await self._reload_resolv_conf()
 
     def cached_reply(self, query: Query, max_bytes: int) -> tuple[bytes, float] | None:
         """Return the cached reply to a query, and the time at which its TTLs next decrease; None on a cache miss."""
         now = trio.current_time()
-        known = self._cache.get(upstream_query(query).key, now)
+        known = self._cache.get(build_upstream_query(query).key, now)
         if known is None:
             return None
         self.counts["upstream_cached"] += 1
@@ -109,10 +109,10 @@ class Forwarder:
         """Return the reply to a query; SERVFAIL if no server answers in time."""
         if query.qtype in (A, AAAA):
             self.counts["upstream_address_queries"] += 1
-        outgoing = upstream_query(query)
+        outgoing = build_upstream_query(query)
         pending = self._pending.get(outgoing.key)
         if pending is None:
-            if len(self._pending) >= self._max_pending():
+            if len(self._pending) >= self._max_pending_queries():
                 self.counts["upstream_overload"] += 1
                 return servfail(query)
             assert self._nursery is not None
@@ -123,7 +123,7 @@ class Forwarder:
         await pending.done.wait()
         return servfail(query) if pending.reply is None else build_client_reply(query, pending.reply, max_bytes)
 
-    def _max_pending(self) -> int:
+    def _max_pending_queries(self) -> int:
         """Return how many queries may be in flight. If no server answers, each attempt of a query keeps its socket."""
         attempts = min(ROUNDS * len(self.servers), ceil(UPSTREAM_DEADLINE_S / SECOND_TRY_AFTER_S))
         return max_concurrent_operations("dns_upstream", MAX_FORWARDED, descriptors_each=max(1, attempts))

@@ -44,7 +44,7 @@ SOURCE = Path(__file__).parent / "systemd"
 PASSWORD_BYTES = 24
 MAX_OPTIONS_BYTES = 1 << 20
 SYSTEM_DIRECTORIES = (LOCAL / "bin", LOCAL / "lib", LOCAL / "share", LOCAL / "share" / "man", UNIT_DIRECTORY)
-"""Directories of the distribution, which `undo` keeps. `undo` removes empty directories below them."""
+"""Directories of the distribution, which `uninstall_files` keeps. It removes empty directories below them."""
 SYSTEMD = Path(starting.SYSTEMD)
 SELINUX = Path("/sys/fs/selinux/enforce")
 """This file contains 1 if SELinux is enforcing."""
@@ -109,11 +109,11 @@ def can_change_service(root: Path, *, is_running: bool) -> bool:
     return os.access(path, os.W_OK) and passwords in ({}, {"--password-file": str(PASSWORD)})
 
 
-def check_host(package: Package) -> None:
+def check_service_can_start(package: Package) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host."""
     check_platform()
     check_selinux(
-        (package.programs / "weave", Path(sys.executable).resolve()),
+        (package.programs_dir / "weave", Path(sys.executable).resolve()),
         has_selinux=SELINUX.exists() and SELINUX.read_text(encoding="ascii").strip() == "1",
     )
 
@@ -155,7 +155,7 @@ def service_state() -> str:
     ).stdout.strip()
 
 
-def undo(package: Package, root: Path) -> Iterator[str]:
+def uninstall_files(package: Package, root: Path) -> Iterator[str]:
     """Stop the services and remove the installed files, except edited files; yield a status line per file."""
     if has_systemd(root):
         _systemctl("disable", "--now", *UNITS)
@@ -185,7 +185,7 @@ def undo(package: Package, root: Path) -> Iterator[str]:
     _reload_systemd(root)
 
 
-def database(root: Path) -> Path:
+def state_file_path(root: Path) -> Path:
     """Return the path of the state file of this host's router."""
     default = (os.environ.get("WEAVE_STATE_DIR") if root == Path("/") else None) or STATE
     directory = environment.options_for_reset(_read_options_file(root)).get("--state-dir", default)
@@ -195,10 +195,10 @@ def database(root: Path) -> Path:
 def reset_command(package: Package, root: Path) -> str | None:
     """Return the command that removes the state of this host's router; None if there is no state."""
     options = environment.options_for_reset(_read_options_file(root))
-    if not database(root).exists():
+    if not state_file_path(root).exists():
         return None
     arguments = [
-        f"{package.programs}/weave",
+        f"{package.programs_dir}/weave",
         "reset",
         "--force",
         *(f"{name}={value}" for name, value in options.items()),

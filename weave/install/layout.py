@@ -56,13 +56,13 @@ class FileToInstall:
 class Package:
     """The directories of an installed package."""
 
-    programs: Path
-    shared: Path
+    programs_dir: Path
+    shared_dir: Path
 
     @property
     def is_debian_package(self) -> bool:
         """Return whether weave was installed from the Debian package, which has its own systemd units and symlinks."""
-        return self.programs.is_relative_to("/usr/lib")
+        return self.programs_dir.is_relative_to("/usr/lib")
 
 
 def render_password_file(password: str, comment: str = GENERATED_MARKER) -> str:
@@ -75,12 +75,12 @@ def package_files(package: Package, units: dict[str, str]) -> Iterator[FileToIns
     if package.is_debian_package:
         return
     for name, text in units.items():
-        yield FileToInstall(UNIT_DIRECTORY / name, text.replace(BUILT_FOR, f"{package.programs}/"))
-    yield FileToInstall(LOCAL / "bin" / "weave", target=package.programs / "weave")
+        yield FileToInstall(UNIT_DIRECTORY / name, text.replace(BUILT_FOR, f"{package.programs_dir}/"))
+    yield FileToInstall(LOCAL / "bin" / "weave", target=package.programs_dir / "weave")
     command = shlex.join([sys.executable, "-ISE", str(PLUGIN_SCRIPT)])
     yield FileToInstall(NETAVARK_PLUGIN, f'#!/bin/sh\nexec {command} "$@"\n', mode=0o755)
     for name in SHARED:
-        yield FileToInstall(LOCAL / "share" / name, target=package.shared / name)
+        yield FileToInstall(LOCAL / "share" / name, target=package.shared_dir / name)
 
 
 def post_install_instructions(peers: Sequence[str], *, start: str, program: str) -> list[str]:

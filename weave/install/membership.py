@@ -26,7 +26,7 @@ class NetworkMembership:
     local_peer: str = ""
     """The peer name of the local router; empty if the router is not running."""
 
-    def require_peer(self, peer: str, host: str) -> None:
+    def require_same_network(self, peer: str, host: str) -> None:
         """Raise `LocalError` unless `peer`, the router at the address `host`, belongs to this host's network."""
         if peer not in self.peers:
             raise LocalError(

@@ -35,7 +35,7 @@ def _parse_service_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     return parse_settings([argument for argument in arguments if argument not in unwritten], _PLACEHOLDER_PASSWORD)
 
 
-def check_service(
+def check_systemd_service_options(
     root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str] = ()
 ) -> None:
     """Raise `LocalError` if the router would refuse to start after `files.install` with these arguments."""
@@ -48,7 +48,7 @@ def check_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     if root != Path("/"):
         return settings
     before = files.network_wide_options(root)
-    has_state = files.database(root).exists()
+    has_state = files.state_file_path(root).exists()
     ranges = ",".join(map(str, settings.ipalloc_range))
     check_host_networks(
         settings,

@@ -83,12 +83,12 @@ class Allocators:
 
     async def claim(self, ident: str, interface: IPInterface) -> None:
         """Allocate one specific address to `ident`; raise `AddressTaken` if it is in use; may block forever."""
-        await self.reserve_one(ident, interface).settled()
+        await self.reserve_specific_ip(ident, interface).settled()
 
-    def reserve_one(self, ident: str, interface: IPInterface) -> Reservation:
+    def reserve_specific_ip(self, ident: str, interface: IPInterface) -> Reservation:
         """Start allocating a specific IP; the caller may configure the IP before the allocation is written to disk."""
         self._before_request()
-        return self._service_for(interface.version).reserve_one(ident, interface)
+        return self._service_for(interface.version).reserve_specific_address(ident, interface)
 
     async def release(self, ident: str, address: IPAddress | None = None) -> None:
         """Release one or all addresses of `ident`; raise `AddressNotHeld` if the address is not allocated to it."""
@@ -103,12 +103,12 @@ class Allocators:
         for service in self._services.values():
             await service.prime()
 
-    async def takeover(self, peer: PeerName) -> int:
+    async def take_over_ranges(self, peer: PeerName) -> int:
         """Take over the IPv4 and IPv6 address ranges of a dead peer; return the number of addresses."""
         owning = [
             service for service in self._services.values() if any(owner.peer == peer for owner in service.view().owners)
         ]
-        return sum([await service.takeover(peer) for service in owning or [self._first]])
+        return sum([await service.take_over_ranges(peer) for service in owning or [self._first]])
 
     async def hand_over(self) -> int:
         """Hand this peer's address ranges over to other peers before leaving; return the number of addresses."""
@@ -127,13 +127,13 @@ class Allocators:
                 by_owner.setdefault(owner_id, []).extend(addresses)
         return by_owner
 
-    def own_blocks(self) -> list[IPNetwork]:
+    def owned_blocks(self) -> list[IPNetwork]:
         """Return the CIDR blocks that this peer owns, in all address families."""
         return [
             block
             for service in self._services.values()
             if service.core is not None
-            for block in service.core.own_blocks()
+            for block in service.core.owned_blocks()
         ]
 
     def views(self) -> list[IpamView]:
@@ -150,22 +150,22 @@ class Allocators:
 
     # --- events of the mesh --------------------------------------------------------------------------------------
 
-    def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]]) -> None:
+    def gossip_entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]]) -> None:
         """Process changed entries of the gossip channel `ipam`."""
         for service in self._services.values():
-            service.entries_changed(changes)
+            service.gossip_entries_changed(changes)
 
-    def message(self, source: PeerName, payload: bytes) -> None:
+    def handle_unicast(self, source: PeerName, payload: bytes) -> None:
         """Process a unicast message of kind `ipam`."""
         for service in self._services.values():
-            service.message(source, payload)
+            service.handle_message(source, payload)
 
     def peers_changed(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str]) -> None:
         """Update the set of reachable peers and the nicknames of all known peers."""
         for service in self._services.values():
             service.peers_changed(reachable, nicknames)
 
-    def targets_changed(self, targets: frozenset[PeerName]) -> None:
+    def configured_peers_changed(self, targets: frozenset[PeerName]) -> None:
         """Update the set of peers that the operator configured this peer to connect to."""
         for service in self._services.values():
             service.targets_changed(targets)
@@ -180,27 +180,27 @@ class Allocators:
         for service in self._services.values():
             service.assume_standalone()
 
-    def others_use(self, announced: Sequence[tuple[IPAddress, frozenset[PeerName]]]) -> None:
+    def set_remotely_used_addresses(self, announced: Sequence[tuple[IPAddress, frozenset[PeerName]]]) -> None:
         """Record the addresses that remote peers announce as in use, and exclude them from allocation."""
         for family, service in self._services.items():
             local = [(int(address), peers) for address, peers in announced if address.version == family]
             if local:
-                service.others_use(local)
+                service.record_remotely_used_ips(local)
 
     def resync(self) -> None:
         """Suspend allocation until the ring is synced with another peer; call this after a system suspend."""
         for service in self._services.values():
             service.resync()
 
-    def outdated(self, in_use: Sequence[IPAddress]) -> None:
+    def mark_state_outdated(self, in_use: Sequence[IPAddress]) -> None:
         """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host."""
         for family, service in self._services.items():
-            service.outdated([int(address) for address in in_use if address.version == family])
+            service.mark_state_file_stale([int(address) for address in in_use if address.version == family])
 
-    def clone_seen(self, has_clone: bool) -> None:
+    def set_clone_running(self, has_clone: bool) -> None:
         """Set whether a clone (another machine with this peer's key) is running; a clone suspends allocation."""
         for service in self._services.values():
-            service.clone_seen(has_clone)
+            service.set_clone_running(has_clone)
 
     # The names of earlier releases.
     surrender = hand_over

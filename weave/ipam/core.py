@@ -15,10 +15,10 @@ from store.changes import Change
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError, RemoteError
 from weave.ipam.blocks import AllocationRange, Block
-from weave.ipam.bootstrap.bootstrap import Bootstrap
+from weave.ipam.bootstrap.bootstrap import RingBootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.modes import InitMode, Seed
-from weave.ipam.bootstrap.startup_sync import StartupSync
+from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.effects import Effect
 from weave.ipam.encoding.entries import (
     AnyEntry,
@@ -26,7 +26,7 @@ from weave.ipam.encoding.entries import (
     GossipKeyCodec,
     InitialAllocationEntry,
     RangeEntry,
-    RingYieldEntry,
+    RingTiebreakEntry,
 )
 from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.limits import (
@@ -80,8 +80,8 @@ class IpamCore(IpamStatus):
             address_range,
             space,
             AddressRequests(address_range, default_subnet or range_, space, self._outbox),
-            Bootstrap(me, address_range, init, state.vote, rng, self._outbox),
-            StartupSync(rng),
+            RingBootstrap(me, address_range, init, state.vote, rng, self._outbox),
+            StartupRingSync(rng),
         )
         self._rng = rng
         self._init = init
@@ -109,7 +109,7 @@ class IpamCore(IpamStatus):
             self._member.start(now)
         return self._collect_effects(now)
 
-    def outdated(self, in_use: Iterable[int], now: float) -> list[Effect]:
+    def mark_state_file_stale(self, in_use: Iterable[int], now: float) -> list[Effect]:
         """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host.
 
         A state file is stale if it was restored from a backup, or copied to another machine (a clone). Allocation
@@ -141,7 +141,9 @@ class IpamCore(IpamStatus):
             return self._collect_effects(now)
         return self.resync(now)
 
-    def others_use(self, announced: Iterable[tuple[int, frozenset[PeerName]]], now: float) -> list[Effect]:
+    def record_remotely_used_ips(
+        self, announced: Iterable[tuple[int, frozenset[PeerName]]], now: float
+    ) -> list[Effect]:
         """Record the addresses that remote peers announce as in use, and exclude them from allocation."""
         for address, peers in announced:
             if self.address_range.contains(address):
@@ -176,7 +178,7 @@ class IpamCore(IpamStatus):
 
     def is_active(self) -> bool:
         """Return whether this peer may currently allocate addresses and grant space."""
-        return self._member is not None and self._member.is_active()
+        return self._member is not None and self._member.may_allocate()
 
     def _awaited_peers(self) -> set[PeerName]:
         return set() if self._member is None else self._member.space_requests.awaited_peers()
@@ -265,7 +267,7 @@ class IpamCore(IpamStatus):
         if outcome is None and self.has_clone:
             raise LocalError(CLONED)
         if outcome is None and self.is_active():
-            outcome = requests.serve(address_request)
+            outcome = requests.try_allocate(address_request)
         if outcome is None:
             requests.enqueue(request, address_request)
         else:
@@ -294,11 +296,11 @@ class IpamCore(IpamStatus):
         self.bootstrap.peers_changed(self.reachable)
         self.bootstrap.paxos.reschedule_ballot(now)
         if self._member is not None:
-            self._member.peers_added(self.reachable - before, now)
+            self._member.peers_became_reachable(self.reachable - before, now)
             if self.reachable and not before and self._has_seen_peers and self._member.ring_peers():
                 self.startup_sync.start(now)  # the local space may have been taken over during the partition
             self._member.should_retry_requests = True
-            self._member.compare_rings()
+            self._member.check_competing_ring()
         self._has_seen_peers |= bool(self.reachable)
         return self._collect_effects(now)
 
@@ -308,7 +310,7 @@ class IpamCore(IpamStatus):
             return []
         self.bootstrap.targets = targets
         if self._member is not None:
-            self._member.compare_rings()
+            self._member.check_competing_ring()
         return self._collect_effects(now)
 
     def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
@@ -327,18 +329,18 @@ class IpamCore(IpamStatus):
                 ranges.append((owner, entry))
             elif entry is not None:
                 is_about_rings |= self._may_reveal_competing_ring(owner, entry, now)
-                self.bootstrap.receive(owner, entry)
+                self.bootstrap.handle_gossip_entry(owner, entry)
         self._ranges_changed(ranges, now)
         self.bootstrap.paxos.reschedule_ballot(now)
         if is_about_rings and self._member is not None:
-            self._member.compare_rings()
+            self._member.check_competing_ring()
         return self._collect_effects(now)
 
-    def message(self, source: PeerName, payload: bytes, now: float) -> list[Effect]:
+    def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> list[Effect]:
         """Process a unicast message of another peer."""
         if self._member is None:
             return []
-        self._member.message(source, payload, now)
+        self._member.handle_unicast(source, payload, now)
         return self._collect_effects(now)
 
     def _may_reveal_competing_ring(self, peer: PeerName, entry: AnyEntry, now: float) -> bool:
@@ -347,7 +349,7 @@ class IpamCore(IpamStatus):
         If the entry shows that `peer` has gained free addresses, also retry the pending space requests to `peer`.
         """
         if not isinstance(entry, FreeSpaceEntry):
-            return isinstance(entry, InitialAllocationEntry | RingYieldEntry)
+            return isinstance(entry, InitialAllocationEntry | RingTiebreakEntry)
         if self._member is None:
             return False
         before = self.bootstrap.free_space_hints.get(peer)
@@ -373,7 +375,7 @@ class IpamCore(IpamStatus):
     def _join_or_create_ring(self, now: float) -> None:
         """Join the ring of the other peers, or help to create one."""
         is_needed = bool(self.address_requests.pending or self.address_requests.waiting_for_ring)
-        initial = self.bootstrap.step(is_needed, self.startup_sync.is_done, now)
+        initial = self.bootstrap.find_or_create_ring(is_needed, self.startup_sync.is_done, now)
         if initial is None:
             return
         is_new = not self.bootstrap.has_known_ring()
@@ -386,7 +388,7 @@ class IpamCore(IpamStatus):
         early = self._early_ranges
         self._early_ranges = {}
         member.ranges_changed([(owner, early[owner, block]) for owner, block in sorted(early)], now)
-        member.compare_rings()
+        member.check_competing_ring()
 
     # --- the end of every event --------------------------------------------------------------------------------------
 
@@ -397,7 +399,7 @@ class IpamCore(IpamStatus):
         if self._member is None:
             self._join_or_create_ring(now)
         if self._member is not None:
-            self._member.step(now)
+            self._member.process_requests_and_timers(now)
         return self._outbox.drain()
 
     def _finish_sync(self) -> None:

@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 
 
-class Intervals:
+class IntervalSet:
     """Half-open intervals `[start, end)`."""
 
     def __init__(self, intervals: Iterable[tuple[int, int]] = ()) -> None:
@@ -26,7 +26,7 @@ class Intervals:
         return index >= 0 and number < self._ends[index]
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Intervals):
+        if not isinstance(other, IntervalSet):
             return NotImplemented
         return self._starts == other._starts and self._ends == other._ends
 
@@ -52,7 +52,7 @@ class Intervals:
         rest = [(self._starts[low], start), (end, self._ends[high - 1])]
         self._replace(low, high, [(first, last) for first, last in rest if first < last])
 
-    def first(self, low: int, high: int) -> int | None:
+    def lowest_between(self, low: int, high: int) -> int | None:
         """Return the lowest integer in the set between `low` and `high`, or None."""
         index = bisect_right(self._ends, low)
         if index == len(self._ends):
@@ -60,7 +60,7 @@ class Intervals:
         lowest = max(low, self._starts[index])
         return lowest if lowest < high else None
 
-    def last(self, low: int, high: int) -> int | None:
+    def highest_in_range(self, low: int, high: int) -> int | None:
         """Return the highest integer in the set between `low` and `high`, or None."""
         index = bisect_left(self._starts, high) - 1
         if index < 0:
@@ -74,14 +74,14 @@ class Intervals:
         is_member = index >= 0 and number < self._ends[index]
         return (self._starts[index], self._ends[index]) if is_member else None
 
-    def between(self, low: int, high: int) -> Iterator[tuple[int, int]]:
+    def intervals_between(self, low: int, high: int) -> Iterator[tuple[int, int]]:
         """Yield the parts of the intervals that lie between `low` and `high`."""
         for index in range(bisect_right(self._ends, low), bisect_left(self._starts, high)):
             yield max(low, self._starts[index]), min(high, self._ends[index])
 
     def count(self, low: int, high: int) -> int:
         """Return how many integers between `low` and `high` are in the set."""
-        return sum(end - start for start, end in self.between(low, high))
+        return sum(end - start for start, end in self.intervals_between(low, high))
 
     def coalesce(self, max_count: int) -> tuple[tuple[int, int], ...]:
         """Return at most `max_count` intervals that cover the set, merging the closest intervals first."""

@@ -1,7 +1,7 @@
 """A member of the IPAM ring: allocates addresses from its own ranges, and exchanges ranges with other peers.
 
 A `RingMember` is created when the peer learns the initial allocation of its ring, and exists until the router exits.
-`is_active` returns whether it may currently allocate.
+`may_allocate` returns whether it may currently allocate.
 """
 
 from collections.abc import Collection, Sequence
@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING
 from weave.errors import RemoteError
 from weave.ipam import limits
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
-from weave.ipam.bootstrap.ring_advertisement import RingAdvertisement
-from weave.ipam.bootstrap.startup_sync import StartupSync
+from weave.ipam.bootstrap.ring_advertisement import RingAdvertiser
+from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.encoding.entries import GossipKeyCodec, RangeEntry
 from weave.ipam.encoding.messages import (
-    DenialReason,
     DenySpace,
     GrantSpace,
     HandoverMessage,
@@ -22,16 +21,17 @@ from weave.ipam.encoding.messages import (
     RequestSpace,
     RingViewRequest,
     RingViewResponse,
+    SpaceDenialReason,
     decode,
 )
 from weave.ipam.errors import AddressTaken
-from weave.ipam.intervals import Intervals
+from weave.ipam.intervals import IntervalSet
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.ownership import RingOwnership
-from weave.ipam.requests.handover import Handover
-from weave.ipam.requests.space_grants import SpaceGrants
-from weave.ipam.requests.space_requests import SpaceRequests, Weights
-from weave.ipam.requests.takeovers import Takeovers
+from weave.ipam.requests.handover import RangeHandover
+from weave.ipam.requests.space_grants import SpaceGranter
+from weave.ipam.requests.space_requests import SpaceRequester, Weights
+from weave.ipam.requests.takeovers import RangeTakeovers
 from weave.ipam.ring import Range
 from weave.ipam.status import IpamStatus
 from weave.names import PeerName
@@ -52,21 +52,21 @@ class RingMember:
         self,
         core: IpamStatus,
         initial: InitialAllocation,
-        startup_sync: StartupSync,
+        startup_sync: StartupRingSync,
         outbox: PendingEffects,
         rng: "Random",
     ) -> None:
         self.ownership = RingOwnership(core.me, core.address_range, initial, core.space, outbox)
-        self.space_requests = SpaceRequests(rng)
-        self.takeovers = Takeovers(core.me, self.ownership, rng, self._send, core.address_requests.complete)
-        self.handover = Handover(core.me, self.ownership, rng, self._send, core.address_requests.complete)
+        self.space_requests = SpaceRequester(rng)
+        self.takeovers = RangeTakeovers(core.me, self.ownership, rng, self._send, core.address_requests.complete)
+        self.handover = RangeHandover(core.me, self.ownership, rng, self._send, core.address_requests.complete)
         self.should_retry_requests = True
         """Whether the state has changed, so that pending requests should be retried."""
         self._core = core
         self._startup_sync = startup_sync
         self._outbox = outbox
-        self._space_grants = SpaceGrants(core.me, self.ownership, lambda: core.reachable)
-        self._advertisement = RingAdvertisement(
+        self._space_grants = SpaceGranter(core.me, self.ownership, lambda: core.reachable)
+        self._advertisement = RingAdvertiser(
             initial, GossipKeyCodec(core.address_range), core.bootstrap, core.space, outbox
         )
 
@@ -80,35 +80,35 @@ class RingMember:
         """Join a ring for the first time."""
         self._advertisement.start(now)
 
-    def is_active(self) -> bool:
+    def may_allocate(self) -> bool:
         """Return whether this peer may allocate addresses and grant space."""
         is_stopped = self.handover.is_leaving or self._core.is_superseded or self._core.has_clone
         return self._startup_sync.is_done and not is_stopped
 
     def deadline(self) -> float:
-        """Return the time at which `step` must next be called."""
+        """Return the time at which `process_requests_and_timers` must next be called."""
         deadline = min(
             self._core.space.deadline(),
             self.takeovers.deadline(),
             self.handover.deadline(),
-            self._advertisement.deadline(),
+            self._advertisement.next_publish_at(),
         )
-        return min(deadline, self.space_requests.deadline()) if self.is_active() else deadline
+        return min(deadline, self.space_requests.deadline()) if self.may_allocate() else deadline
 
-    def step(self, now: float) -> None:
+    def process_requests_and_timers(self, now: float) -> None:
         """Process pending requests and expired timers."""
         requests = self._core.address_requests
         for request in requests.waiting_for_ring:
             self._outbox.answer(request, None)
         requests.waiting_for_ring.clear()
-        self.should_retry_requests |= self._core.space.expire(now)
+        self.should_retry_requests |= self._core.space.free_expired_exclusions(now)
         is_synced = self._startup_sync.is_done
-        self.takeovers.step(self._core.reachable, self.ring_peers() if is_synced else None, now)
+        self.takeovers.advance_takeovers(self._core.reachable, self.ring_peers() if is_synced else None, now)
         self.handover.step(self._core.reachable, self.ring_peers(), now)
         query = None if is_synced else self._startup_sync.next_request(self._peers_to_sync_with(), now)
         if query is not None:
             self._send(query[0], RingViewRequest(query[1], self._core.me))
-        if self.is_active():
+        if self.may_allocate():
             self._serve_pending(now)
         self._advertisement.publish(now)
 
@@ -117,19 +117,19 @@ class RingMember:
         self.handover.start(request, self.ring_peers(), now)
         self._core.address_requests.fail_pending("this peer is leaving the network")
 
-    def peers_added(self, peers: Collection[PeerName], now: float) -> None:
+    def peers_became_reachable(self, peers: Collection[PeerName], now: float) -> None:
         """Record that these peers have become reachable."""
         self.space_requests.retry_peers(peers, now)
         self.ownership.end_reservations(peers, now + limits.RETURN_HOLD_S)
 
-    def compare_rings(self) -> None:
+    def check_competing_ring(self) -> None:
         """Check whether another IPAM ring takes precedence over this ring. If not, retry the pending requests."""
         initial = self.ownership.initial
         bootstrap = self._core.bootstrap
-        bootstrap.publish_yield_flag(initial)
+        bootstrap.publish_ring_tiebreak(initial)
         other = bootstrap.competing_ring(initial)
         self._core.is_superseded = other is not None and (
-            bootstrap.precedence(other[1]) > bootstrap.precedence(initial, is_local=True)
+            bootstrap.ring_precedence(other[1]) > bootstrap.ring_precedence(initial, is_local=True)
         )
         self.should_retry_requests |= not self._core.is_superseded and bool(self._core.address_requests.pending)
 
@@ -154,7 +154,7 @@ class RingMember:
 
     # --- messages ----------------------------------------------------------------------------------------------------
 
-    def message(self, source: PeerName, payload: bytes, now: float) -> None:
+    def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> None:
         """Process a unicast message of another peer."""
         try:
             message = decode(self._core.address_range, self.ownership.initial.ring_id, payload)
@@ -177,32 +177,32 @@ class RingMember:
                 self._on_deny(source, message, now)
             case RingViewRequest():
                 if message.peer == self._core.me and self.handover.is_leaving:
-                    self._send(source, DenySpace(message.nonce, DenialReason.LATER))
+                    self._send(source, DenySpace(message.nonce, SpaceDenialReason.LATER))
                 else:
-                    self._send(source, self.takeovers.answer_view_request(source, message))
+                    self._send(source, self.takeovers.answer_ring_view_request(source, message))
             case RingViewResponse():
                 self._on_view_response(source, message, now)
             case HandoverMessage():
                 self._merge(message.ranges, now)
 
     def _on_request(self, source: PeerName, request: RequestSpace) -> None:
-        if self.is_active():
+        if self.may_allocate():
             self._send(source, self._space_grants.answer(source, request))
         else:
-            self._send(source, DenySpace(request.nonce, DenialReason.LATER))
+            self._send(source, DenySpace(request.nonce, SpaceDenialReason.LATER))
 
     def _on_deny(self, source: PeerName, deny: DenySpace, now: float) -> None:
         bounds = self.space_requests.record_reply(
-            source, deny.nonce, granted=False, is_postponed=deny.reason is DenialReason.LATER
+            source, deny.nonce, granted=False, is_postponed=deny.reason is SpaceDenialReason.LATER
         )
         if bounds is None:
-            was_expected = self.takeovers.on_denial(source, deny.nonce) or self.handover.record_reply(
-                source, deny.nonce, stays=False
-            )
+            was_expected = self.takeovers.on_ring_view_denied(
+                source, deny.nonce
+            ) or self.handover.record_candidate_reply(source, deny.nonce, stays=False)
             self._core.refused[UNSOLICITED] += not was_expected
             return
         self._merge(deny.ranges, now)
-        if deny.reason is not DenialReason.IN_USE:
+        if deny.reason is not SpaceDenialReason.IN_USE:
             return
         if bounds[0] in self._core.space.unowned:
             self._core.contested[bounds[0]] = f"{deny.owner_id} on {self._core.name(source)}"
@@ -220,9 +220,10 @@ class RingMember:
             hold_s = limits.CLONE_SUSPECT_HOLD_S if self._core.space.may_be_copy else limits.SUSPECT_HOLD_S
             for start, end in view.in_use:
                 self._core.space.mark_possibly_used(start, end, now + hold_s)
-            self.should_retry_requests |= self._startup_sync.record_answer(now)
+            self.should_retry_requests |= self._startup_sync.record_ring_sync_reply(now)
         elif not (
-            self.takeovers.on_view_response(source, view) or self.handover.record_reply(source, view.nonce, stays=True)
+            self.takeovers.on_ring_view_response(source, view)
+            or self.handover.record_candidate_reply(source, view.nonce, stays=True)
         ):
             self._core.refused[UNSOLICITED] += 1
             return
@@ -242,7 +243,7 @@ class RingMember:
         self.space_requests.set_needed_intervals(
             requests.pending_intervals(), self._intervals_to_reclaim() if self._core.space.unowned else ()
         )
-        for step in self.space_requests.step(self._donor_weights, now):
+        for step in self.space_requests.advance_searches(self._donor_weights, now):
             if step.query is not None and step.peer is not None:
                 self._send(step.peer, step.query)
             else:
@@ -254,7 +255,9 @@ class RingMember:
         contested = self._core.contested
         for address in contested.keys() - space.unowned:
             del contested[address]
-        runs = Intervals((address, address + 1) for address in self._core.address_range.filter_addresses(space.unowned))
+        runs = IntervalSet(
+            (address, address + 1) for address in self._core.address_range.filter_addresses(space.unowned)
+        )
         parts = [
             (at, min(at + limits.MAX_RECLAIM, end))
             for start, end in runs

@@ -12,7 +12,7 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_range
 from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.outbox import PendingEffects
-from weave.ipam.ring import Range, Ring, Segment
+from weave.ipam.ring import Range, Ring, RingSegment
 from weave.ipam.space import AddressPool
 from weave.names import PeerName
 
@@ -31,7 +31,7 @@ class RingOwnership:
         self.ring = Ring(address_range, initial)
         self.initial = initial
         self.space = space
-        self.segments: tuple[Segment, ...] = ()
+        self.segments: tuple[RingSegment, ...] = ()
         """The segments that this peer owns, in address order."""
         self.disputed: dict[Block, Range] = {}
         """The losing record of each block that two peers changed concurrently."""
@@ -51,18 +51,18 @@ class RingOwnership:
     def publish_ranges(self) -> None:
         """After a restart, gossip this peer's ranges, and transferred ranges that the new owner does not gossip yet."""
         for range_ in self.ring.ranges():
-            self._publish(range_.block)
+            self._publish_block_owner(range_.block)
 
     def merge(self, ranges: Iterable[Range]) -> list[Range]:
         """Merge ring records into the IPAM ring and store them; return the records that were new."""
-        new = [range_ for range_ in ranges if self._merge(range_)]
+        new = [range_ for range_ in ranges if self._merge_range(range_)]
         for range_ in new:
-            self._publish(range_.block)
+            self._publish_block_owner(range_.block)
         if any(map(self._affects_owned_space, new)):
             self._update_owned_segments()
         return new
 
-    def reserve_addresses_of(self, peer: PeerName) -> None:
+    def reserve_addresses_used_by(self, peer: PeerName) -> None:
         """Reserve locally owned addresses that another peer's containers still use."""
         addresses = [
             address
@@ -87,7 +87,7 @@ class RingOwnership:
         """Record that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
         if range_ is not None and range_.owner == publisher:
             self._gossiped_ranges[block] = range_
-        self._publish(block)
+        self._publish_block_owner(block)
 
     def is_published_by_owner(self, range_: Range) -> bool:
         """Return whether a range's owner gossips the range at this version or a newer version."""
@@ -102,7 +102,7 @@ class RingOwnership:
         """Return whether another peer owns any part of the range."""
         return any(segment.range.owner != self._local_peer for segment in self.ring.segments())
 
-    def _merge(self, new: Range) -> bool:
+    def _merge_range(self, new: Range) -> bool:
         old = self.ring.get(new.block)
         if old is not None and old.version == new.version and old.owner != new.owner:
             self.disputed[new.block] = min(old, new, key=lambda range_: range_.precedence)
@@ -123,7 +123,7 @@ class RingOwnership:
             self.segments = local
             self.space.set_owned_segments(local)
 
-    def _publish(self, block: Block) -> None:
+    def _publish_block_owner(self, block: Block) -> None:
         """Gossip who owns an address block while this peer owns or transfers the block; else withdraw the entry."""
         held = self.ring.get(block)
         is_due = (

@@ -47,7 +47,7 @@ def peers_to_retain(entries: Iterable[tuple[PeerName, bytes, bytes]]) -> set[Pee
         needed.update(sorted(publishers)[:SEED_COPIES])  # the other publishers withdraw their copies
         needed.update(_space_owners(initial, records.get(initial.ring_id, [])))
     for ring_records in records.values():
-        needed.update(_current_publishers(ring_records))
+        needed.update(_winning_record_publishers(ring_records))
     return needed
 
 
@@ -67,7 +67,7 @@ def _space_owners(initial: InitialAllocation, records: _Records) -> set[PeerName
     return {segment.range.owner for segment in ring.segments()}
 
 
-def _current_publishers(records: _Records) -> Iterator[PeerName]:
+def _winning_record_publishers(records: _Records) -> Iterator[PeerName]:
     """Yield one publisher of each block's winning record: the block's owner, if the owner gossips the record."""
     by_block: dict[Block, _Records] = {}
     for publisher, record in records:

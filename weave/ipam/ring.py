@@ -56,7 +56,7 @@ class Range:
 
 
 @dataclass(frozen=True, slots=True)
-class Segment:
+class RingSegment:
     """A contiguous run of addresses with one owner: a whole block, or the part of a block outside its sub-blocks."""
 
     start: int
@@ -81,7 +81,7 @@ class Ring:
         """The number of blocks that were written since the initial allocation."""
         self._by_size: dict[int, dict[int, Range]] = {}
         self._sizes: list[int] = []
-        self._segments: tuple[Segment, ...] | None = None
+        self._segments: tuple[RingSegment, ...] | None = None
         self._starts: list[int] = []
         for block, owner in initial.initial_blocks():
             self._put(Range(block, owner, 0, owner))
@@ -107,14 +107,14 @@ class Ring:
                 return range_
         raise AssertionError(f"{address} is outside the address range of the IPAM ring")
 
-    def segments(self) -> tuple[Segment, ...]:
+    def segments(self) -> tuple[RingSegment, ...]:
         """Return all segments of the ring, sorted by address."""
         if self._segments is None:
             self._segments = tuple(self._compute_segments())
             self._starts = [segment.start for segment in self._segments]
         return self._segments
 
-    def segments_between(self, low: int, high: int) -> Iterator[Segment]:
+    def segments_between(self, low: int, high: int) -> Iterator[RingSegment]:
         """Yield the segments that overlap the interval from `low` to `high`, unclipped."""
         segments = self.segments()
         index = max(0, bisect_right(self._starts, low) - 1)
@@ -123,7 +123,7 @@ class Ring:
                 yield segments[index]
             index += 1
 
-    def segments_of(self, owner: PeerName) -> list[Segment]:
+    def segments_of(self, owner: PeerName) -> list[RingSegment]:
         """Return the segments that a peer owns."""
         return [segment for segment in self.segments() if segment.range.owner == owner]
 
@@ -140,7 +140,7 @@ class Ring:
         return [by_block[block] for block in sorted(by_block)][:max_count]
 
     def transfer(
-        self, segment: Segment, block: Block, successor: PeerName, writer: PeerName, version_increment: int = 1
+        self, segment: RingSegment, block: Block, successor: PeerName, writer: PeerName, version_increment: int = 1
     ) -> Range:
         """Build the ring record that transfers `block` to `successor`. The caller must merge it into the ring.
 
@@ -152,7 +152,7 @@ class Ring:
         return Range(block, successor, base + version_increment, writer)
 
     def transfer_all(
-        self, segments: list[Segment], successor: PeerName, writer: PeerName, version_increment: int = 1
+        self, segments: list[RingSegment], successor: PeerName, writer: PeerName, version_increment: int = 1
     ) -> list[Range]:
         """Return the ring records that transfer whole segments to `successor`; the caller must merge them."""
         return [
@@ -169,7 +169,7 @@ class Ring:
         by_start[new.block.start] = new
         self._segments = None
 
-    def _compute_segments(self) -> Iterator[Segment]:
+    def _compute_segments(self) -> Iterator[RingSegment]:
         """Yield all segments of the ring in address order.
 
         `stack` holds the nested blocks that contain the current address. Each block is paired with the number of times
@@ -183,14 +183,14 @@ class Ring:
             while stack and stack[-1][0].block.end <= range_.block.start:
                 closed, takeovers = stack.pop()
                 if position < closed.block.end:
-                    yield Segment(position, closed.block.end, closed, takeovers)
+                    yield RingSegment(position, closed.block.end, closed, takeovers)
                     position = closed.block.end
             if stack and position < range_.block.start:
-                yield Segment(position, range_.block.start, *stack[-1])
+                yield RingSegment(position, range_.block.start, *stack[-1])
             position = range_.block.start
             stack.append((range_, (stack[-1][1] if stack else 0) + range_.version // TAKEOVER_BUMP))
         while stack:
             closed, takeovers = stack.pop()
             if position < closed.block.end:
-                yield Segment(position, closed.block.end, closed, takeovers)
+                yield RingSegment(position, closed.block.end, closed, takeovers)
                 position = closed.block.end

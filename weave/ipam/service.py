@@ -151,9 +151,9 @@ class IpamService:
 
         Raise `AddressTaken` if the address is in use.
         """
-        await self.reserve_one(ident, interface).settled()
+        await self.reserve_specific_address(ident, interface).settled()
 
-    def reserve_one(self, ident: str, interface: IPInterface) -> Reservation:
+    def reserve_specific_address(self, ident: str, interface: IPInterface) -> Reservation:
         """Start allocating one specific address; see `reserve`."""
         self._require_writable_store(is_known=interface in self.lookup(ident))
         return self._reserve(lambda core, request, now: core.claim(request, ident, interface, now), interface)
@@ -164,21 +164,23 @@ class IpamService:
         Raise `AddressNotHeld` if `address` is not allocated to `ident`.
         """
         self._require_writable_store(is_known=not self.lookup(ident))
-        await self._request(lambda core, request, now: core.release(request, ident, address, now))
+        await self._submit_and_wait(lambda core, request, now: core.release(request, ident, address, now))
 
     async def prime(self) -> None:
         """Wait until the peers have agreed how to divide the IPAM range; may block forever."""
-        await self._request(IpamCore.prime)
+        await self._submit_and_wait(IpamCore.prime)
 
-    async def takeover(self, peer: PeerName) -> int:
+    async def take_over_ranges(self, peer: PeerName) -> int:
         """Take over all IP ranges of a dead peer; return the number of addresses."""
         self._require_writable_store()
-        return _expect_address_count(await self._request(lambda core, request, now: core.takeover(request, peer, now)))
+        return _expect_address_count(
+            await self._submit_and_wait(lambda core, request, now: core.takeover(request, peer, now))
+        )
 
     async def hand_over(self) -> int:
         """Transfer all local IP ranges to another peer before leaving the network; return the number of addresses."""
         self._require_writable_store()
-        return _expect_address_count(await self._request(IpamCore.hand_over))
+        return _expect_address_count(await self._submit_and_wait(IpamCore.hand_over))
 
     def lookup(self, ident: str, subnet: IPNetwork | None = None) -> list[IPInterface]:
         """Return the addresses of `ident`, in one subnet or all."""
@@ -194,13 +196,13 @@ class IpamService:
 
     # --- events of the mesh ----------------------------------------------------------------------------------------
 
-    def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]]) -> None:
+    def gossip_entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]]) -> None:
         """Process changed entries of the gossip channel `ipam`."""
         self._dispatch(lambda core, now: core.entries_changed(changes, now))
 
-    def message(self, source: PeerName, payload: bytes) -> None:
+    def handle_message(self, source: PeerName, payload: bytes) -> None:
         """Process a unicast message of kind `ipam`."""
-        self._dispatch(lambda core, now: core.message(source, payload, now))
+        self._dispatch(lambda core, now: core.handle_unicast(source, payload, now))
 
     def peers_changed(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str]) -> None:
         """Update the set of reachable peers and the nicknames of all known peers."""
@@ -218,22 +220,22 @@ class IpamService:
         """Record that no peers are configured, so that allocation need not wait for a ring sync at startup."""
         self._dispatch(lambda core, now: core.assume_standalone(now))
 
-    def others_use(self, announced: Sequence[tuple[int, frozenset[PeerName]]]) -> None:
+    def record_remotely_used_ips(self, announced: Sequence[tuple[int, frozenset[PeerName]]]) -> None:
         """Record the addresses that remote peers announce as in use, and exclude them from allocation."""
-        self._dispatch(lambda core, now: core.others_use(announced, now))
+        self._dispatch(lambda core, now: core.record_remotely_used_ips(announced, now))
 
     def resync(self) -> None:
         """Suspend allocation until the ring is synced with another peer; call this after a system suspend."""
         self._dispatch(lambda core, now: core.resync(now))
 
-    def outdated(self, in_use: Sequence[int]) -> None:
+    def mark_state_file_stale(self, in_use: Sequence[int]) -> None:
         """Mark the state file as stale: restored from a backup, or copied to another machine.
 
         `in_use` lists the IPs that other peers report as in use on this host.
         """
-        self._dispatch(lambda core, now: core.outdated(in_use, now))
+        self._dispatch(lambda core, now: core.mark_state_file_stale(in_use, now))
 
-    def clone_seen(self, has_clone: bool) -> None:
+    def set_clone_running(self, has_clone: bool) -> None:
         """Set whether a clone (another machine with this peer's key) is running."""
         self._dispatch(lambda core, now: core.clone_seen(has_clone, now))
 
@@ -273,7 +275,7 @@ class IpamService:
         if core.deadline() < self._sleeps_until or is_report_due:
             self._wakeup.set()
 
-    async def _request(self, submit: Submit) -> IPInterface | int | None:
+    async def _submit_and_wait(self, submit: Submit) -> IPInterface | int | None:
         """Pass a request to the allocator and wait for the result. Cancelling the wait cancels the request.
 
         If an allocation is cancelled after the allocator has chosen the address, the address stays allocated. A new

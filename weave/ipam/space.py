@@ -26,8 +26,8 @@ from math import inf
 from typing import TypeAlias
 
 from weave.ipam.blocks import Block, largest_block
-from weave.ipam.intervals import Intervals
-from weave.ipam.ring import Segment
+from weave.ipam.intervals import IntervalSet
+from weave.ipam.ring import RingSegment
 from weave.names import PeerName
 
 NO_PEERS: frozenset[PeerName] = frozenset()
@@ -51,19 +51,19 @@ class AddressPool:
     """The address pool of one peer."""
 
     def __init__(self) -> None:
-        self.owned = Intervals()
-        self.free = Intervals()
+        self.owned = IntervalSet()
+        self.free = IntervalSet()
         self.unowned: set[int] = set()
         """Addresses that are allocated on this host but not owned by this peer."""
         self.reserved: dict[int, PeerName] = {}
         """Addresses of containers of a peer that was taken over."""
         self.may_be_copy = False
         """Whether another machine may have a copy of the state file; see `mark_shared_with_clone`."""
-        self._taken_over = Intervals()
-        self._reversed = Intervals()
-        self._forward = Intervals()
+        self._taken_over = IntervalSet()
+        self._reversed = IntervalSet()
+        self._forward = IntervalSet()
         """The owned space that is allocated in the normal direction, not reversed by a takeover."""
-        self._copied = Intervals()
+        self._copied = IntervalSet()
         self._used: dict[int, Allocation] = {}
         self._by_owner: dict[str, dict[int, int]] = {}
         self._reuse_delays: list[tuple[float, int]] = []
@@ -97,7 +97,7 @@ class AddressPool:
         """Return the owner IDs (usually container IDs) that have an allocated IP, sorted."""
         return sorted(self._by_owner)
 
-    def announcing_peers(self, address: int) -> frozenset[PeerName]:
+    def peers_using_address(self, address: int) -> frozenset[PeerName]:
         """Return the remote peers that announce this address as in use."""
         return self._announced.get(address, NO_PEERS)
 
@@ -182,14 +182,18 @@ class AddressPool:
         )
 
     def _first_non_excluded_ip(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
-        while (address := self.free.last(low, high) if from_top else self.free.first(low, high)) is not None:
+        while (
+            address := self.free.highest_in_range(low, high) if from_top else self.free.lowest_between(low, high)
+        ) is not None:
             skipped = skip(address)
             if skipped is None:
                 return address
             low, high = (low, skipped[0]) if from_top else (skipped[1], high)
         return None
 
-    def largest_grantable_block(self, segments: Sequence[Segment], low: int, high: int) -> tuple[Segment, Block] | None:
+    def largest_grantable_block(
+        self, segments: Sequence[RingSegment], low: int, high: int
+    ) -> tuple[RingSegment, Block] | None:
         """Return the block between `low` and `high` to grant to another peer, and the ring segment that contains it.
 
         The result is the largest CIDR block that leaves this peer at least half of its free addresses in the interval.
@@ -201,7 +205,7 @@ class AddressPool:
         free = [
             (segment, start, end)
             for segment in segments
-            for start, end in self.free.between(max(low, segment.start), min(high, segment.end))
+            for start, end in self.free.intervals_between(max(low, segment.start), min(high, segment.end))
         ]
         own = [(segment, *part) for segment, start, end in free for part in self._conflict_free_intervals(start, end)]
         return _largest_block(own, most) or _largest_block(free, most)
@@ -213,9 +217,9 @@ class AddressPool:
         """
         return self._taken_over.interval_containing(address) or self._copied.interval_containing(address)
 
-    def _conflict_free_intervals(self, start: int, end: int) -> Intervals:
-        unshared = Intervals([(start, end)])
-        for part in (*self._taken_over.between(start, end), *self._copied.between(start, end)):
+    def _conflict_free_intervals(self, start: int, end: int) -> IntervalSet:
+        unshared = IntervalSet([(start, end)])
+        for part in (*self._taken_over.intervals_between(start, end), *self._copied.intervals_between(start, end)):
             unshared.remove(*part)
         return unshared
 
@@ -272,14 +276,14 @@ class AddressPool:
         self._suspect.append((until, start, end))
         self.free.remove(start, end)
 
-    def set_owned_segments(self, segments: Sequence[Segment]) -> None:
+    def set_owned_segments(self, segments: Sequence[RingSegment]) -> None:
         """Set the segments of the IPAM ring that this peer owns."""
-        owned = Intervals((segment.start, segment.end) for segment in segments)
-        self._taken_over = Intervals(
+        owned = IntervalSet((segment.start, segment.end) for segment in segments)
+        self._taken_over = IntervalSet(
             (segment.start, segment.end) for segment in segments if segment.range.is_taken_over
         )
-        self._reversed = Intervals((segment.start, segment.end) for segment in segments if segment.takeover_count % 2)
-        self._forward = Intervals(
+        self._reversed = IntervalSet((segment.start, segment.end) for segment in segments if segment.takeover_count % 2)
+        self._forward = IntervalSet(
             (segment.start, segment.end) for segment in segments if not segment.takeover_count % 2
         )
         if owned == self.owned:
@@ -291,9 +295,9 @@ class AddressPool:
     def mark_shared_with_clone(self) -> None:
         """Record that a clone with a copy of the state file may allocate from this peer's ranges."""
         self.may_be_copy = True
-        self._copied = Intervals(self.owned)
+        self._copied = IntervalSet(self.owned)
 
-    def expire(self, now: float) -> bool:
+    def free_expired_exclusions(self, now: float) -> bool:
         """Free the addresses whose temporary exclusion has expired; return whether any address was freed."""
         has_freed = False
         while self._reuse_delays and self._reuse_delays[0][0] <= now:
@@ -339,7 +343,7 @@ class AddressPool:
             self.free.add(address, address + 1)
 
     def _rebuild_free_set(self) -> None:
-        self.free = Intervals(self.owned)
+        self.free = IntervalSet(self.owned)
         for address in (*self._used, *self._blocked_until, *self.reserved, *self._announced):
             self.free.remove(address, address + 1)
         for _, start, end in (*self._quarantined, *self._suspect):
@@ -354,9 +358,9 @@ def _unexpired_exclusions(periods: Iterable[tuple[float, int, int]], now: float)
     return [period for period in periods if period[0] > now]
 
 
-def _largest_block(parts: Iterable[tuple[Segment, int, int]], max_count: int) -> tuple[Segment, Block] | None:
+def _largest_block(parts: Iterable[tuple[RingSegment, int, int]], max_count: int) -> tuple[RingSegment, Block] | None:
     """Return the largest CIDR block of at most `max_count` addresses in the intervals, preferring higher addresses."""
-    best: tuple[Segment, Block] | None = None
+    best: tuple[RingSegment, Block] | None = None
     for segment, start, end in parts:
         block = largest_block(start, end, max_count)
         if block is not None and (best is None or block.size >= best[1].size):

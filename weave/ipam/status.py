@@ -9,10 +9,10 @@ from itertools import islice
 
 from weave.addresses import IPInterface, IPNetwork, ip_network
 from weave.ipam.blocks import AllocationRange, blocks_between
-from weave.ipam.bootstrap.bootstrap import Bootstrap
+from weave.ipam.bootstrap.bootstrap import RingBootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
-from weave.ipam.bootstrap.modes import Rejoin
-from weave.ipam.bootstrap.startup_sync import StartupSync
+from weave.ipam.bootstrap.modes import RejoinMode
+from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.limits import MAX_CONFLICTS_SHOWN
 from weave.ipam.ownership import RingOwnership
 from weave.ipam.requests.address_requests import AddressRequests
@@ -43,8 +43,8 @@ class IpamStatus:
         address_range: AllocationRange,
         space: AddressPool,
         address_requests: AddressRequests,
-        bootstrap: Bootstrap,
-        startup_sync: StartupSync,
+        bootstrap: RingBootstrap,
+        startup_sync: StartupRingSync,
     ) -> None:
         self.me = me
         self.address_range = address_range
@@ -74,7 +74,7 @@ class IpamStatus:
         """Return all addresses allocated on this host, keyed by ident (usually a container id)."""
         return {owner_id: self.address_requests.lookup(owner_id, None) for owner_id in self.space.owner_ids()}
 
-    def own_blocks(self) -> list[IPNetwork]:
+    def owned_blocks(self) -> list[IPNetwork]:
         """Return the address space that this peer owns, as CIDR blocks."""
         segments = () if self.ownership is None else self.ownership.segments
         return [
@@ -134,7 +134,7 @@ class IpamStatus:
         raise NotImplementedError
 
     def _status_without_ring(self) -> tuple[str, str]:
-        if isinstance(mode := self.bootstrap.mode, Rejoin):
+        if isinstance(mode := self.bootstrap.mode, RejoinMode):
             return "awaiting-network", (
                 f"waiting for peers: the state file is new, but {mode.evidence} shows that this host was in a network "
                 "before; start the other hosts, or run `weave connect HOST`; if this host is really alone, restart its "

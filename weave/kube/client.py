@@ -19,7 +19,7 @@ from weave.kube.config import ApiConfig
 from weave.kube.connection import Credentials, ReloadingTransport
 from weave.kube.failure import NOT_FOUND, TOO_LARGE, ApiFailure
 from weave.kube.reflector import ListRequest, WatchRequest
-from weave.kube.resource import Resource, as_mapping, as_text
+from weave.kube.resource import ApiResource, as_mapping, as_text
 
 JSON = "application/json"
 MERGE_PATCH = "application/merge-patch+json"
@@ -89,7 +89,7 @@ class KubeClient:
         """Return one object."""
         return await self._request_object("GET", path)
 
-    async def find(self, path: str) -> Mapping[str, object] | None:
+    async def get_or_none(self, path: str) -> Mapping[str, object] | None:
         """Return one object; None if it does not exist."""
         try:
             return await self.get(path)
@@ -133,7 +133,7 @@ class KubeClient:
 
     # --- all objects of a kind --------------------------------------------------------------------------------------
 
-    async def list_page(self, resource: Resource, request: ListRequest, selection: Query) -> object:
+    async def list_page(self, resource: ApiResource, request: ListRequest, selection: Query) -> object:
         """Send one paginated list request to the API server, and return the decoded JSON response."""
         query = dict(selection)
         if request.resource_version:
@@ -146,7 +146,7 @@ class KubeClient:
 
     @asynccontextmanager
     async def watch(
-        self, resource: Resource, request: WatchRequest, selection: Query
+        self, resource: ApiResource, request: WatchRequest, selection: Query
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Open a watch, and yield the stream of event lines."""
         query = {

@@ -17,7 +17,7 @@ class ConfigMapValue:
     """Empty if the ConfigMap does not exist."""
 
 
-class ConfigMapKey:
+class SingleKeyConfigMap:
     """Reads and writes the only key of a ConfigMap."""
 
     def __init__(self, client: KubeClient, namespace: str, name: str, key: str) -> None:
@@ -30,7 +30,7 @@ class ConfigMapKey:
 
     async def read(self) -> ConfigMapValue:
         """Return the current value of the ConfigMap key, with its resource version."""
-        value = await self._client.find(self._api_path)
+        value = await self._client.get_or_none(self._api_path)
         if value is None:
             return ConfigMapValue("", "")
         return ConfigMapValue(as_text(as_mapping(value.get("data")).get(self._key)), resource_version_of(value))

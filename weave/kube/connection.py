@@ -38,7 +38,7 @@ class _WatchedFile:
         self.path = path
         self._file_signature: tuple[int, int] | None = None
 
-    def read_change(self) -> str | None:
+    def read_if_changed(self) -> str | None:
         """Return the file's content if the file changed since the last call; raise `OSError` if reading fails."""
         status = self.path.stat()
         stamp = status.st_mtime_ns, status.st_ino
@@ -60,7 +60,7 @@ class Credentials:
         """Return the Authorization header, or no header if there is no token."""
         if self._file is not None:
             try:
-                self._set_token(self._file.read_change())
+                self._set_token(self._file.read_if_changed())
             except OSError as exc:
                 raise ApiFailure(
                     "reading the service account token", None, f"{self._file.path}: {exc.strerror}"
@@ -102,7 +102,7 @@ class ReloadingTransport(httpx2.AsyncBaseTransport):
     def _changed_config(self) -> ApiConfig | None:
         """Return the configuration with the new CA certificates; None if the CA file is unchanged or unreadable."""
         try:
-            authority = None if self._file is None else self._file.read_change()
+            authority = None if self._file is None else self._file.read_if_changed()
         except OSError:
             return None
         return None if authority in (None, self._config.authority) else replace(self._config, authority=authority)

@@ -7,7 +7,7 @@ import trio
 
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.resource import ENDPOINT_SLICES, ENDPOINT_SLICES_BETA, Resource, as_list, as_mapping
+from weave.kube.resource import ENDPOINT_SLICES, ENDPOINT_SLICES_BETA, ApiResource, as_list, as_mapping
 from weave.kube.watch import Deliver, list_and_watch, retry_until_done
 
 DISCOVERY = "/apis/discovery.k8s.io"
@@ -21,7 +21,7 @@ async def watch_slices(client: KubeClient, deliver: Deliver, rng: random.Random)
     await list_and_watch(client, resource, deliver, rng=rng)
 
 
-async def _discover_slice_api(client: KubeClient) -> Resource:
+async def _discover_slice_api(client: KubeClient) -> ApiResource:
     """Return the EndpointSlice API to watch: v1 if served, otherwise v1beta1 (as in Kubernetes 1.20)."""
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
         group = await client.get(DISCOVERY)

@@ -35,7 +35,7 @@ class Informer(Generic[T]):
     """Caches the objects of one kind by `namespace/name`."""
 
     def __init__(self, parse: Callable[[Object], T | None], index: Callable[[T], str] | None = None) -> None:
-        """Create the cache. `parse` converts each object (None skips it); `index` computes the `lookup` keys."""
+        """Create the cache. `parse` converts each object (None skips it); `index` computes its index keys."""
         self.is_synced = False
         """The initial list is complete. Until then, an object that is missing from the cache may still exist."""
         self._parse = parse
@@ -58,7 +58,7 @@ class Informer(Generic[T]):
             self._snapshot = MappingProxyType(dict(self._objects))
         return self._snapshot
 
-    def lookup(self, index: str) -> list[T]:
+    def lookup_by_index(self, index: str) -> list[T]:
         """Return the current objects that have this index value, sorted by key."""
         return [self._objects[key] for key in sorted(self._index.get(index, ()))]
 

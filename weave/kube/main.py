@@ -25,10 +25,10 @@ USER_AGENT = f"weave-kube/{__version__}"
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Run `weave-kube` with these arguments; never returns."""
-    process.run("weave-kube", partial(_start, sys.argv[1:] if argv is None else argv))
+    process.run_and_exit("weave-kube", partial(_parse_options_and_run, sys.argv[1:] if argv is None else argv))
 
 
-def _start(arguments: Sequence[str]) -> None:
+def _parse_options_and_run(arguments: Sequence[str]) -> None:
     options = parse_options(arguments, os.environ)
     logs.configure(options.log_level, options.log_format)
     if options.command == "router":
@@ -93,13 +93,13 @@ async def _register(options: NodeOptions) -> tuple[str, ...]:
     """Register this node in the cluster, and return the peers that seed the IPAM ring; empty after a stop signal."""
     from weave.kube.client import open_client
     from weave.kube.config import discover_config
-    from weave.kube.node.registration import register
+    from weave.kube.node.registration import register_node
 
     seed: tuple[str, ...] = ()
     config = discover_config(os.environ, options.kubeconfig)
     async with open_client(config, USER_AGENT) as client, trio.open_nursery() as nursery:
         await nursery.start(process.stop_at_signal, lambda _: nursery.cancel_scope.cancel())
-        seed = await register(options, client)
+        seed = await register_node(options, client)
         nursery.cancel_scope.cancel()
     return seed
 

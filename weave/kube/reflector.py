@@ -64,13 +64,13 @@ class ResourceVersionCheck:
 
 
 @dataclass(frozen=True, slots=True)
-class Wait:
+class WaitUntil:
     """Send no request until the given time."""
 
     until: float
 
 
-Action: TypeAlias = ListRequest | WatchRequest | ResourceVersionCheck | Wait
+Action: TypeAlias = ListRequest | WatchRequest | ResourceVersionCheck | WaitUntil
 
 
 @dataclass(frozen=True, slots=True)
@@ -408,7 +408,7 @@ class Reflector:
         self._wait_until(now + self._backoff.delay_after_failure(at_least_s))
 
     def _wait_until(self, until: float) -> None:
-        self._next = Wait(until)
+        self._next = WaitUntil(until)
 
     def _request_watch(self) -> None:
         timeout = int(self._rng.uniform(*limits.WATCH_S))

@@ -9,7 +9,7 @@ Object = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True)
-class Resource:
+class ApiResource:
     """One kind of Kubernetes object."""
 
     group: str
@@ -26,31 +26,33 @@ class Resource:
         return "".join(f"/{quote(segment, safe='')}" for segment in segments)
 
 
-PODS = Resource("", "v1", "pods", "Pod")
-NAMESPACES = Resource("", "v1", "namespaces", "Namespace")
-NODES = Resource("", "v1", "nodes", "Node")
-SERVICES = Resource("", "v1", "services", "Service")
-ENDPOINT_SLICES = Resource("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice")
-ENDPOINT_SLICES_BETA = Resource("discovery.k8s.io", "v1beta1", "endpointslices", "EndpointSlice")
-DAEMON_SETS = Resource("apps", "v1", "daemonsets", "DaemonSet")
-CONFIG_MAPS = Resource("", "v1", "configmaps", "ConfigMap")
-SERVICE_ACCOUNTS = Resource("", "v1", "serviceaccounts", "ServiceAccount")
-ROLES = Resource("rbac.authorization.k8s.io", "v1", "roles", "Role")
-ROLE_BINDINGS = Resource("rbac.authorization.k8s.io", "v1", "rolebindings", "RoleBinding")
-CUSTOM_RESOURCE_DEFINITIONS = Resource(
+PODS = ApiResource("", "v1", "pods", "Pod")
+NAMESPACES = ApiResource("", "v1", "namespaces", "Namespace")
+NODES = ApiResource("", "v1", "nodes", "Node")
+SERVICES = ApiResource("", "v1", "services", "Service")
+ENDPOINT_SLICES = ApiResource("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice")
+ENDPOINT_SLICES_BETA = ApiResource("discovery.k8s.io", "v1beta1", "endpointslices", "EndpointSlice")
+DAEMON_SETS = ApiResource("apps", "v1", "daemonsets", "DaemonSet")
+CONFIG_MAPS = ApiResource("", "v1", "configmaps", "ConfigMap")
+SERVICE_ACCOUNTS = ApiResource("", "v1", "serviceaccounts", "ServiceAccount")
+ROLES = ApiResource("rbac.authorization.k8s.io", "v1", "roles", "Role")
+ROLE_BINDINGS = ApiResource("rbac.authorization.k8s.io", "v1", "rolebindings", "RoleBinding")
+CUSTOM_RESOURCE_DEFINITIONS = ApiResource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition"
 )
-NETWORK_DEFINITIONS = Resource("k8s.cni.cncf.io", "v1", "network-attachment-definitions", "NetworkAttachmentDefinition")
-SERVICE_EXPORTS = Resource("multicluster.x-k8s.io", "v1beta1", "serviceexports", "ServiceExport")
-SERVICE_IMPORTS = Resource("multicluster.x-k8s.io", "v1beta1", "serviceimports", "ServiceImport")
-EVENTS = Resource("", "v1", "events", "Event")
-NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
-CLUSTER_NETWORK_POLICIES = Resource(
+NETWORK_DEFINITIONS = ApiResource(
+    "k8s.cni.cncf.io", "v1", "network-attachment-definitions", "NetworkAttachmentDefinition"
+)
+SERVICE_EXPORTS = ApiResource("multicluster.x-k8s.io", "v1beta1", "serviceexports", "ServiceExport")
+SERVICE_IMPORTS = ApiResource("multicluster.x-k8s.io", "v1beta1", "serviceimports", "ServiceImport")
+EVENTS = ApiResource("", "v1", "events", "Event")
+NETWORK_POLICIES = ApiResource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
+CLUSTER_NETWORK_POLICIES = ApiResource(
     "policy.networking.k8s.io", "v1alpha2", "clusternetworkpolicies", "ClusterNetworkPolicy"
 )
 CILIUM_POLICIES = (
-    Resource("cilium.io", "v2", "ciliumnetworkpolicies", "CiliumNetworkPolicy"),
-    Resource("cilium.io", "v2", "ciliumclusterwidenetworkpolicies", "CiliumClusterwideNetworkPolicy"),
+    ApiResource("cilium.io", "v2", "ciliumnetworkpolicies", "CiliumNetworkPolicy"),
+    ApiResource("cilium.io", "v2", "ciliumclusterwidenetworkpolicies", "CiliumClusterwideNetworkPolicy"),
 )
 
 

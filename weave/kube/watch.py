@@ -15,8 +15,16 @@ import trio
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.failure import ApiFailure
-from weave.kube.reflector import Change, ListRequest, Reflector, ResourceVersionCheck, Wait, WatchHealth, WatchRequest
-from weave.kube.resource import Resource
+from weave.kube.reflector import (
+    Change,
+    ListRequest,
+    Reflector,
+    ResourceVersionCheck,
+    WaitUntil,
+    WatchHealth,
+    WatchRequest,
+)
+from weave.kube.resource import ApiResource
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
 
@@ -41,7 +49,7 @@ async def retry_until_done(name: str, action: Callable[[], Awaitable[T]], *, imp
 
 async def list_and_watch(
     client: KubeClient,
-    resource: Resource,
+    resource: ApiResource,
     deliver: Deliver,
     *,
     may_be_absent: bool = False,
@@ -65,7 +73,7 @@ async def list_and_watch(
     while True:
         action = machine.next_action
         match action:
-            case Wait(until):
+            case WaitUntil(until):
                 await trio.sleep_until(until)
                 machine.end_backoff()
             case ListRequest() | ResourceVersionCheck():
@@ -78,7 +86,7 @@ async def list_and_watch(
 
 async def _run_list_request(
     client: KubeClient,
-    resource: Resource,
+    resource: ApiResource,
     action: ListRequest | ResourceVersionCheck,
     reflector: Reflector,
     selection: Mapping[str, str],
@@ -97,7 +105,7 @@ async def _run_list_request(
 
 async def _run_watch_request(
     client: KubeClient,
-    resource: Resource,
+    resource: ApiResource,
     action: WatchRequest,
     reflector: Reflector,
     selection: Mapping[str, str],

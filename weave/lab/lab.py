@@ -33,7 +33,7 @@ from weave.lab.names import (
     UNDERLAY,
     check_name,
     host_name,
-    lab_of,
+    lab_of_netns,
     namespace,
     underlay_address,
     underlay_mac,
@@ -298,10 +298,10 @@ class Lab:
     def down(self) -> int:
         """Remove the lab, even if it is incomplete; return the number of removed namespaces."""
         prefix = f"{PREFIX}{self.name}-"
-        namespaces = [netns for netns in kernel.namespaces(prefix) if lab_of(netns) == self.name]
+        namespaces = [netns for netns in kernel.namespaces(prefix) if lab_of_netns(netns) == self.name]
         _destroy_namespaces(namespaces)
         for leftover in ETC_NETNS.glob(f"{prefix}*"):
-            if lab_of(leftover.name) == self.name:
+            if lab_of_netns(leftover.name) == self.name:
                 shutil.rmtree(leftover, ignore_errors=True)
         shutil.rmtree(lab_directory(self.name), ignore_errors=True)
         for parent in (ETC_NETNS, lab_directory(self.name).parent):
@@ -450,7 +450,7 @@ def temporary_lab(name: str) -> Iterator[Lab]:
 
 def all_labs() -> list[str]:
     """Return the names of all labs, including crashed labs that have left only namespaces."""
-    names = map(lab_of, kernel.namespaces(PREFIX))
+    names = map(lab_of_netns, kernel.namespaces(PREFIX))
     return sorted({lab for lab in names if lab is not None} | set(list_labs()))
 
 

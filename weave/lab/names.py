@@ -34,7 +34,7 @@ def namespace(lab: str, *parts: str) -> str:
     return f"{PREFIX}{lab}-" + ".".join(parts)
 
 
-def lab_of(netns: str) -> str | None:
+def lab_of_netns(netns: str) -> str | None:
     """Return the lab that a namespace belongs to; None for other namespaces."""
     match = _NAMESPACE.fullmatch(netns)
     return match[1] if match else None

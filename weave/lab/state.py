@@ -116,7 +116,7 @@ def reserve_name(name: str) -> Iterator[str]:
                 return
 
 
-def is_reserved(name: str) -> bool:
+def is_lab_name_reserved(name: str) -> bool:
     """Return whether a process has reserved this name for a temporary lab."""
     with _flock(_reservation_file(name), wait=False) as is_acquired:
         return not is_acquired

@@ -55,7 +55,7 @@ def enter_temporary_namespaces() -> None:
         _join_and_fork(_create_namespaces(""), lambda: False)
 
 
-def enter(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
+def enter_rootless_lab(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
     """If this process is unprivileged, run the rest of the program in the namespaces of a rootless lab.
 
     If the lab has no namespaces yet, they are created only if the callback `keep` is given. `keep` is called when the
@@ -68,13 +68,13 @@ def enter(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
         _join_and_fork(pid or _create_namespaces(lab), keep or (lambda: True))
 
 
-def access_lab_files(lab: str) -> None:
+def gain_lab_file_access(lab: str) -> None:
     """Give an unprivileged process access to a rootless lab's files, without changing its network namespace."""
     if not is_privileged() and (pid := _find_unshare_pid(lab)) is not None:
         _join_namespaces(pid, ("user", "mnt"))
 
 
-def remove(lab: str | None) -> bool:
+def remove_rootless_labs(lab: str | None) -> bool:
     """Remove one rootless lab of this user, or all such labs if the name is None; return whether any existed."""
     pids = [pid for name, pid in _list_rootless_labs() if lab in (name, None)]
     for pid in pids:

@@ -16,7 +16,7 @@ from weave.mesh import limits
 from weave.names import PeerName
 
 
-class Clones:
+class CloneTracker:
     """The recently detected clones of other peers and of this peer."""
 
     def __init__(self) -> None:

@@ -35,9 +35,9 @@ class MeshConnection:
     is_established: bool = False
     is_congested: bool = False
     rtt_s: float | None = None
-    remote_timestamp: int = 0
+    last_heartbeat_timestamp: int = 0
     """The time stamp in the last heartbeat received."""
-    timestamp_received_at: float = 0.0
+    heartbeat_received_at: float = 0.0
     """When the last heartbeat was received."""
     heartbeat_sent_at: float = 0.0
     """When the last heartbeat was sent."""

@@ -21,7 +21,7 @@ from weave.mesh.dialing.dial_address import host_of, normalize_gossiped_address
 from weave.mesh.dialing.planner import DialPlanner, PlannerConfig
 from weave.mesh.effects import (
     ChannelChanged,
-    CloneSeen,
+    CloneStateChanged,
     CloseConnection,
     CommitToStore,
     Dial,
@@ -31,19 +31,19 @@ from weave.mesh.effects import (
     UnknownSelfOriginatedEntries,
 )
 from weave.mesh.gossip import rows
-from weave.mesh.gossip.entries import ChannelChange, Signer, Verifier
-from weave.mesh.gossip.replication import Gossip, ReceiveResult
+from weave.mesh.gossip.entries import ChannelChange, SignatureVerifier, Signer
+from weave.mesh.gossip.replication import Gossip, GossipReceiveResult
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.heartbeats import Heartbeats
 from weave.mesh.membership import MeshMembership
 from weave.mesh.messages import (
-    Delta,
     Digest,
     Disconnect,
     EntryRequest,
+    GossipDelta,
     Heartbeat,
     Message,
-    SummaryList,
+    OwnerSummaryList,
     Unicast,
     UnknownMessage,
 )
@@ -80,7 +80,7 @@ class MeshCore(MeshStatus):
         *,
         local_peer: LocalPeer,
         signer: Signer,
-        verifier: Verifier,
+        verifier: SignatureVerifier,
         config: MeshConfig,
         rng: "Random",
         now: float,
@@ -130,7 +130,7 @@ class MeshCore(MeshStatus):
         """Announce this peer to the mesh, and pass the stored gossip entries to listeners. Call once, at start-up."""
         self._now = now
         self._membership.publish_peer(self._local_peer, now)
-        self._membership.collect_departed(now)
+        self._membership.purge_departed_peers(now)
         restored = (
             (name, tuple(channel.live_entries_as_changes()))
             for name, channel in self._gossip.channels()
@@ -146,14 +146,16 @@ class MeshCore(MeshStatus):
     def advertise(self, addresses: tuple[str, ...], now: float) -> list[Effect]:
         """Publish the underlay addresses of this peer."""
         self._now = now
-        return self._republish(replace(self._local_peer, addresses=addresses))
+        return self._republish_peer_record(replace(self._local_peer, addresses=addresses))
 
     def set_feature(self, name: str, value: Plain, now: float) -> list[Effect]:
         """Set one of the capabilities that this peer advertises, and gossip the change. Call this after `start`."""
         self._now = now
-        return self._republish(replace(self._local_peer, features={**self._local_peer.features, name: value}))
+        return self._republish_peer_record(
+            replace(self._local_peer, features={**self._local_peer.features, name: value})
+        )
 
-    def _republish(self, local_peer: LocalPeer) -> list[Effect]:
+    def _republish_peer_record(self, local_peer: LocalPeer) -> list[Effect]:
         """Replace this peer's description; raise `LocalError` and change nothing if other peers would reject it."""
         self._membership.publish_peer(local_peer, self._now)
         self._local_peer = local_peer
@@ -167,12 +169,12 @@ class MeshCore(MeshStatus):
             self._membership.deadline(),
             self._heartbeats.due,
             self._sender.flush_due,
-            self._planner.deadline(),
+            self._planner.next_plan_at(),
             self._clones.deadline(self._now),
             self._gossip.own_versions.bump_due,
         )
 
-    def schedule_sweep(self, due: float) -> None:
+    def schedule_stale_gossip_sweep(self, due: float) -> None:
         """Set the time at which the entries of previous router processes are removed, unless that has happened."""
         if self._sweep_due < inf:
             self._sweep_due = due
@@ -202,13 +204,13 @@ class MeshCore(MeshStatus):
             self._clones.expire(now)
             self._membership.forget_unreachable(now)
         if now >= self._membership.review_due:
-            self._membership.collect_departed(now)
+            self._membership.purge_departed_peers(now)
         if now >= self._membership.discovery_due:
             self._planner.set_known_peers(self._membership.dialable_addresses(now), now)
             self._is_planning_due = True
         if now >= self._sender.flush_due:
             self._sender.flush_all(now)
-        self._is_planning_due |= now >= self._planner.deadline()
+        self._is_planning_due |= now >= self._planner.next_plan_at()
         self._effects += map(Dial, self._clones.due_suspect_addresses(now))
         return self._collect_effects()
 
@@ -226,11 +228,11 @@ class MeshCore(MeshStatus):
 
     # --- connections -----------------------------------------------------------------------------------------
 
-    def on_inbound_dial(self, host: str, now: float) -> None:
+    def on_inbound_connection(self, host: str, now: float) -> None:
         """Record that a host has opened a connection to this peer."""
         self._planner.on_inbound_dial(host, now)
 
-    def connection_up(
+    def on_connection_up(
         self, connection_id: int, remote: RemotePeer, *, address: str, outbound: bool, target: str | None, now: float
     ) -> list[Effect]:
         """Add a connection after its handshake; `address` is the remote address, `target` the dialled address."""
@@ -298,7 +300,7 @@ class MeshCore(MeshStatus):
         self._is_planning_due = True
         return self._collect_effects()
 
-    def forget(self, addresses: Sequence[str], now: float) -> list[Effect]:
+    def remove_dial_targets(self, addresses: Sequence[str], now: float) -> list[Effect]:
         """Stop trying to connect to these addresses."""
         self._now = now
         self._planner.forget(addresses, now)
@@ -309,7 +311,7 @@ class MeshCore(MeshStatus):
         """Return when each unreachable peer was last reachable, for the peers that were lost since the start."""
         return self._membership.unreachable_since
 
-    def retain_peers(self, peers: frozenset[PeerName]) -> None:
+    def set_alive_unreachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the unreachable peers that are known to be alive, so that their gossip entries do not expire."""
         self._membership.retain_peers(peers)
 
@@ -356,7 +358,7 @@ class MeshCore(MeshStatus):
 
     def _remove_connection(self, connection: MeshConnection, reason: ConnectionFailure) -> None:
         self._connections.remove(connection)
-        self._sender.drop(connection)
+        self._sender.forget_connection(connection)
         self._gossip.drop_connection(connection.connection_id)
         self._planner.on_disconnect(connection.connection_id, reason, self._now)
         self._links_changed()
@@ -425,9 +427,9 @@ class MeshCore(MeshStatus):
         match message:
             case Heartbeat():
                 self._on_heartbeat(connection, message)
-            case Delta():
+            case GossipDelta():
                 self._on_delta(connection, message)
-            case Digest() | SummaryList() | EntryRequest():
+            case Digest() | OwnerSummaryList() | EntryRequest():
                 self._on_anti_entropy_message(connection, message)
             case Unicast() if message.destination == self._local_peer.name and message.kind in (
                 CLONE_KIND,
@@ -453,7 +455,7 @@ class MeshCore(MeshStatus):
             self._clones.record_local_peer_clone(self._now, has_witness=True)
 
     def _on_heartbeat(self, connection: MeshConnection, message: Heartbeat) -> None:
-        is_first = connection.remote_timestamp == 0
+        is_first = connection.last_heartbeat_timestamp == 0
         self._heartbeats.on_heartbeat(connection, message, self._now)
         if connection.is_congested:
             return  # a peer that does not read fast enough gets no further messages
@@ -461,11 +463,13 @@ class MeshCore(MeshStatus):
             not is_first or self._local_peer.name < connection.peer
         ):  # the peer with the lower name starts the first exchange
             is_quiet = self._now - self._membership.reach_changed_at >= limits.QUIET_BEFORE_EXCHANGE_S
-            self._sender.send_all(connection, self._gossip.compare_roots(connection, is_first, is_quiet, self._now))
+            self._sender.send_all(
+                connection, self._gossip.compare_root_hashes(connection, is_first, is_quiet, self._now)
+            )
         if not message.echoed_timestamp:
             self._heartbeats.send(connection, self._now)  # reply immediately, so that both ends measure the RTT
 
-    def _on_delta(self, connection: MeshConnection, message: Delta) -> None:
+    def _on_delta(self, connection: MeshConnection, message: GossipDelta) -> None:
         received = self._gossip.receive(connection.connection_id, message, self._relays.next_hops, self._now)
         self._rows += received.rows
         if received.changes:
@@ -474,28 +478,31 @@ class MeshCore(MeshStatus):
             self._membership.entries_merged(message.channel, (group.owner for group in message.groups), self._now)
         if message.channel == topology.CHANNEL and (retired := topology.withdrawn_peers(received.changes)):
             self._stop_dialling(retired)
-        if received.foreign_entries:
+        if received.unknown_self_originated_entries:
             self._handle_foreign_entries(message.channel, received)
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is not None:
             for other, reply in anti_entropy.on_delta_merged(connection, message.root_hash, self._now):
                 self._sender.send(other, reply)
 
-    def _handle_foreign_entries(self, channel: str, received: ReceiveResult) -> None:
+    def _handle_foreign_entries(self, channel: str, received: GossipReceiveResult) -> None:
         """Handle gossip entries that have this peer's signature, but come from an earlier run or a cloned host."""
         self._effects.append(
             UnknownSelfOriginatedEntries(
-                channel, tuple(ChannelChange(each.owner, each.key, each.value) for each in received.foreign_entries)
+                channel,
+                tuple(
+                    ChannelChange(each.owner, each.key, each.value) for each in received.unknown_self_originated_entries
+                ),
             )
         )
         if received.is_from_clone:
             self._clones.record_local_peer_clone(self._now)
-        for entry in received.foreign_entries:
+        for entry in received.unknown_self_originated_entries:
             if entry.key == topology.PEER_KEY:
                 self._clones.add_suspect_addresses(topology.clone_addresses(entry.value, self._local_peer), self._now)
 
     def _on_anti_entropy_message(
-        self, connection: MeshConnection, message: Digest | SummaryList | EntryRequest
+        self, connection: MeshConnection, message: Digest | OwnerSummaryList | EntryRequest
     ) -> None:
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is None or connection.is_congested:
@@ -514,7 +521,7 @@ class MeshCore(MeshStatus):
             self._run_dial_plan()
         if self._clones.is_local_peer_clone_alive(self._now) != self._clone_reported:
             self._clone_reported = not self._clone_reported
-            self._effects.append(CloneSeen(self._clone_reported))
+            self._effects.append(CloneStateChanged(self._clone_reported))
         if self._rows:
             self._effects.append(CommitToStore(tuple(self._rows)))
             self._rows.clear()
@@ -525,9 +532,9 @@ class MeshCore(MeshStatus):
     def _refresh_graph(self) -> None:
         reach = self._membership.refresh(self._now)
         if reach.has_link_changes:
-            self._heartbeats.schedule_within(limits.REWIRED_HEARTBEAT_DELAY_S, self._now)
+            self._heartbeats.schedule_round_within(limits.REWIRED_HEARTBEAT_DELAY_S, self._now)
         if reach.now_reachable or reach.now_unreachable:
-            self._heartbeats.schedule_within(limits.REACH_HEARTBEAT_DELAY_S, self._now)
+            self._heartbeats.schedule_round_within(limits.REACH_HEARTBEAT_DELAY_S, self._now)
 
     def _run_dial_plan(self) -> None:
         step = self._planner.plan(self._now)

@@ -27,7 +27,7 @@ class CloseConnection:
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Connect to an address; report the result with `connection_up` or `dial_failed`."""
+    """Connect to an address; report the result with `on_connection_up` or `dial_failed`."""
 
     target: str
 
@@ -84,7 +84,7 @@ class IncarnationBumped:
 
 
 @dataclass(frozen=True, slots=True)
-class CloneSeen:
+class CloneStateChanged:
     """Report that a clone of this peer is running, or that it appears to have stopped."""
 
     is_alive: bool
@@ -95,7 +95,7 @@ class ResumedFromSuspend:
     """Report that this process was suspended for so long that other peers may have declared it dead."""
 
 
-LocalEvent: TypeAlias = UnknownSelfOriginatedEntries | IncarnationBumped | CloneSeen | ResumedFromSuspend
+LocalEvent: TypeAlias = UnknownSelfOriginatedEntries | IncarnationBumped | CloneStateChanged | ResumedFromSuspend
 """An effect that reports a change in the local peer's state."""
 Effect: TypeAlias = (
     SendOnConnection

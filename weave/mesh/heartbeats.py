@@ -35,7 +35,7 @@ class Heartbeats:
         self._gossip = gossip
         self._sender = sender
 
-    def schedule_within(self, delay: float, now: float) -> None:
+    def schedule_round_within(self, delay: float, now: float) -> None:
         """Start the next round of heartbeats within `delay` seconds."""
         self.due = min(self.due, now + delay)
 
@@ -51,15 +51,21 @@ class Heartbeats:
 
     def send(self, connection: MeshConnection, now: float) -> None:
         """Send a heartbeat immediately."""
-        held = round((now - connection.timestamp_received_at) * _MICROSECONDS) if connection.remote_timestamp else 0
+        held = (
+            round((now - connection.heartbeat_received_at) * _MICROSECONDS)
+            if connection.last_heartbeat_timestamp
+            else 0
+        )
         stamp = 1 + round((now - connection.opened_at) * _MICROSECONDS)
         connection.heartbeat_sent_at = now
-        self._sender.send(connection, Heartbeat(stamp, connection.remote_timestamp, held, self._gossip.root_hashes()))
+        self._sender.send(
+            connection, Heartbeat(stamp, connection.last_heartbeat_timestamp, held, self._gossip.root_hashes())
+        )
 
     def on_heartbeat(self, connection: MeshConnection, message: Heartbeat, now: float) -> None:
         """Store the root hashes of a received heartbeat, and compute the round-trip time."""
-        connection.remote_timestamp = message.timestamp
-        connection.timestamp_received_at = now
+        connection.last_heartbeat_timestamp = message.timestamp
+        connection.heartbeat_received_at = now
         connection.root_hashes = dict(message.root_hashes)
         if message.echoed_timestamp:
             sent_at = connection.opened_at + message.echoed_timestamp / _MICROSECONDS

@@ -90,7 +90,7 @@ decode_identity = lru_cache(maxsize=IDENTITY_CACHE_SIZE)(PublicIdentity.decode)
 
 
 class KeyVerifier:
-    """Check signatures of gossip entries, as the `Verifier` of `weave.mesh.gossip.entries`."""
+    """Check signatures of gossip entries, as the `SignatureVerifier` of `weave.mesh.gossip.entries`."""
 
     def verify(self, identity: bytes, signature: bytes, data: bytes) -> bool:
         """Return whether the owner of this encoded identity signed `data`."""

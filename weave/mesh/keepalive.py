@@ -19,7 +19,7 @@ class KeepaliveMonitor:
         self._segments: int | None = None
         self._changed_at = 0.0
 
-    def observe(self, segments: int, now: float) -> float:
+    def record_segment_count(self, segments: int, now: float) -> float:
         """Record the connection's count of received segments; return the seconds since the count last changed."""
         if segments != self._segments:
             self._segments = segments

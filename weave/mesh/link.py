@@ -24,7 +24,7 @@ from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, Handshake
 from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.keepalive import KeepaliveMonitor
-from weave.mesh.messages import Delta, Message, decode, encode, split_delta
+from weave.mesh.messages import GossipDelta, Message, decode, encode, split_delta
 
 HANDSHAKE_DEADLINE_S = 5.0
 """The timeout of a handshake (two round trips). It keeps unauthenticated peers from occupying handshake slots."""
@@ -103,7 +103,7 @@ class Link:
         silence_s = float(min(data_ms, ack_ms)) / 1000
         if self.keepalive_monitor is None:
             return silence_s
-        silence_s = min(silence_s, self.keepalive_monitor.observe(segments, trio.current_time()))
+        silence_s = min(silence_s, self.keepalive_monitor.record_segment_count(segments, trio.current_time()))
         if self.keepalive_idle_s != self.keepalive_monitor.keepalive_idle_s:
             self.keepalive_idle_s = self.keepalive_monitor.keepalive_idle_s
             _enable_keepalive(self.stream, self.keepalive_idle_s)
@@ -146,7 +146,7 @@ class Link:
                 except RemoteError as exc:
                     self.on_malformed(self.connection_id, exc)
                     continue
-                if not isinstance(message, Delta):
+                if not isinstance(message, GossipDelta):
                     on_message(self.connection_id, message)
                     continue
                 for piece in split_delta(message):  # merging is slow, and DNS queries are answered on this thread

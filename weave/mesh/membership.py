@@ -13,7 +13,7 @@ from weave.mesh.connections import Connections
 from weave.mesh.effects import ChannelChanged, CommitToStore, Effect, PeersChanged
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeers
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.gossip.replication import Gossip, RemovalResult
+from weave.mesh.gossip.replication import EntryRemovalResult, Gossip
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.routing.network import Addresses, MeshNetwork, TopologyChange
@@ -48,7 +48,7 @@ class MeshMembership:
         self._local_peer = local_peer
         self._discovery = config.discovery
         self._departed = DepartedPeers(
-            [channel for _, channel in gossip.channels() if channel.durable], config.retention
+            [channel for _, channel in gossip.channels() if channel.durable], config.retention_by_channel
         )
         self._excluded: frozenset[PeerName] = frozenset()
         """The departed peers whose entries are neither hashed nor offered."""
@@ -129,30 +129,30 @@ class MeshMembership:
     def forget_unreachable(self, now: float) -> None:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
         self.forget_due = now + limits.FORGET_CHECK_S
-        self._unreachable.add(self._gossip.expirable_peers() - self._network.reachable, now)
+        self._unreachable.add(self._gossip.peers_with_expirable_state() - self._network.reachable, now)
         self._unreachable.remove(self._retained_peers)
-        self.collect_departed(now)
-        self.forget(self._unreachable.pop_expired(now, self._gossip.retired_peers()), now)
+        self.purge_departed_peers(now)
+        self.forget(self._unreachable.pop_expired(now, self._gossip.withdrawn_peers()), now)
 
     def entries_merged(self, channel: str, owners: Iterable[PeerName], now: float) -> None:
         """Record that a channel has new entries of `owners`, which may change which peers have departed."""
         replica = self._gossip.channel(channel)
         if replica.durable and not self._network.reachable.issuperset(replica.owners):
-            self._departed.unmark(owners)
+            self._departed.unmark_departed(owners)
             self._schedule_departed_peer_gc(now)
 
-    def collect_departed(self, now: float) -> None:
+    def purge_departed_peers(self, now: float) -> None:
         """Exclude departed peers from anti-entropy, and delete their durable entries when these are due."""
         self.review_due = inf
         present = self._network.reachable.union(connection.peer for connection in self._connections)
         departed = self._departed
         if self._supports_departed_gc(self._local_peer):
-            departed.update(present, self._gossip.retired_peers(), now)
+            departed.update(present, self._gossip.withdrawn_peers(), now)
         has_older_router = not all(map(self._supports_departed_gc, self._network.reachable))
         if not has_older_router:
             self._gossip.clear_purged_entry_filter()
         for name in departed.pop_due(now, has_older_router=has_older_router):
-            self._emit_entry_removals(self._gossip.collect_departed(name, is_offered_again=has_older_router), now)
+            self._emit_entry_removals(self._gossip.purge_departed_peer(name, is_offered_again=has_older_router), now)
         self._exclude_from_anti_entropy(frozenset() if has_older_router else departed.names())
 
     def _supports_departed_gc(self, name: PeerName) -> bool:
@@ -166,7 +166,7 @@ class MeshMembership:
     def _schedule_departed_peer_gc(self, now: float) -> None:
         self.review_due = min(self.review_due, now + limits.DEPARTURE_REVIEW_DELAY_S)
 
-    def _emit_entry_removals(self, removed: RemovalResult, now: float) -> None:
+    def _emit_entry_removals(self, removed: EntryRemovalResult, now: float) -> None:
         for channel, changes in removed.changes.items():
             self.entries_changed(channel, changes, now)
         if removed.rows:
@@ -175,7 +175,7 @@ class MeshMembership:
     def forget(self, names: Sequence[PeerName], now: float) -> None:
         """Remove the gossip entries of these peers from all channels that are not persisted."""
         for name in names:
-            self._emit_entry_removals(self._gossip.forget(name), now)
+            self._emit_entry_removals(self._gossip.remove_ephemeral_entries(name), now)
         if names:
             self._effects.append(PeersChanged(forgotten=tuple(names)))
 

@@ -44,7 +44,7 @@ class Digest:
 
 
 @dataclass(frozen=True, slots=True)
-class SummaryList:
+class OwnerSummaryList:
     """An anti-entropy message that summarizes the gossip entries of each peer in the selected hash buckets."""
 
     channel: str
@@ -61,7 +61,7 @@ class EntryRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class EntryGroup:
+class OwnerEntryGroup:
     """The gossip entries that one peer published, with the identity that signed them."""
 
     owner: PeerName
@@ -70,31 +70,31 @@ class EntryGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class Delta:
+class GossipDelta:
     """A batch of gossip entries. The last batch of an anti-entropy reply also carries the sender's root hash."""
 
     channel: str
-    groups: tuple[EntryGroup, ...]
+    groups: tuple[OwnerEntryGroup, ...]
     root_hash: int | None = None
     malformed_count: int = 0
     """The number of invalid entries that decoding left out; not part of the message."""
 
 
-def split_delta(delta: Delta) -> Iterator[Delta]:
+def split_delta(delta: GossipDelta) -> Iterator[GossipDelta]:
     """Split a delta into smaller deltas that have the same effect when merged in order."""
     size = limits.MERGE_BATCH_SIZE
     groups = [
-        EntryGroup(group.owner, group.identity, group.entries[start : start + size])
+        OwnerEntryGroup(group.owner, group.identity, group.entries[start : start + size])
         for group in delta.groups
         for start in range(0, len(group.entries), size)
     ]
-    chosen: list[EntryGroup] = []
+    chosen: list[OwnerEntryGroup] = []
     for group in groups:
         if chosen and sum(len(group.entries) for group in chosen) + len(group.entries) > size:
-            yield Delta(delta.channel, tuple(chosen))
+            yield GossipDelta(delta.channel, tuple(chosen))
             chosen = []
         chosen.append(group)
-    yield Delta(delta.channel, tuple(chosen), delta.root_hash, delta.malformed_count)
+    yield GossipDelta(delta.channel, tuple(chosen), delta.root_hash, delta.malformed_count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +122,9 @@ class UnknownMessage:
     type: int
 
 
-Message: TypeAlias = Heartbeat | Digest | SummaryList | EntryRequest | Delta | Unicast | Disconnect | UnknownMessage
+Message: TypeAlias = (
+    Heartbeat | Digest | OwnerSummaryList | EntryRequest | GossipDelta | Unicast | Disconnect | UnknownMessage
+)
 
 HEARTBEAT, DIGEST, SUMMARY_LIST, WANT, DELTA, UNICAST, DISCONNECT = range(7)
 
@@ -139,7 +141,7 @@ def _message_to_fields(message: Message) -> list[wire.Plain]:
             return [HEARTBEAT, message.timestamp, message.echoed_timestamp, message.echo_delay_us, roots]
         case Digest():
             return [DIGEST, message.channel, list(message.bucket_hashes)]
-        case SummaryList():
+        case OwnerSummaryList():
             rows: list[wire.Plain] = [
                 [peer_name_to_bytes(row.owner), row.max_version, row.hash] for row in message.summaries
             ]
@@ -147,7 +149,7 @@ def _message_to_fields(message: Message) -> list[wire.Plain]:
         case EntryRequest():
             wants: list[wire.Plain] = [[peer_name_to_bytes(owner), above] for owner, above in message.known_versions]
             return [WANT, message.channel, wants]
-        case Delta():
+        case GossipDelta():
             return [
                 DELTA,
                 message.channel,
@@ -163,7 +165,7 @@ def _message_to_fields(message: Message) -> list[wire.Plain]:
             return [message.type]
 
 
-def _entry_group_to_fields(group: EntryGroup) -> list[wire.Plain]:
+def _entry_group_to_fields(group: OwnerEntryGroup) -> list[wire.Plain]:
     entries = [[entry.key, entry.version, entry.value, entry.signature] for entry in group.entries]
     return [peer_name_to_bytes(group.owner), group.identity, entries]
 
@@ -175,11 +177,11 @@ def size_of(message: Message) -> int:
             return 20 + sum(len(name) + 11 for name, _ in message.root_hashes)
         case Digest():
             return 12 + 9 * len(message.bucket_hashes)
-        case SummaryList():
+        case OwnerSummaryList():
             return 24 + 26 * len(message.summaries)
         case EntryRequest():
             return 12 + 17 * len(message.known_versions)
-        case Delta():
+        case GossipDelta():
             return 24 + sum(size_of_group(group) for group in message.groups)
         case Unicast():
             return 24 + len(message.kind) + len(message.payload)
@@ -189,7 +191,7 @@ def size_of(message: Message) -> int:
             return 2
 
 
-def size_of_group(group: EntryGroup) -> int:
+def size_of_group(group: OwnerEntryGroup) -> int:
     """Return the approximate encoded size, in bytes, of one peer's group of gossip entries."""
     return _GROUP_OVERHEAD_BYTES + len(group.identity) + sum(entry.size_bytes for entry in group.entries)
 
@@ -229,7 +231,7 @@ def _decode_summary_list(fields: list[object]) -> Message:
             wire.expect_list(encoded, "summary")[:3] if _has_min_fields(encoded, 3) else _raise_truncated("summary")
         )
         rows.append(OwnerSummary(_decode_owner(owner), _decode_version(top), wire.expect_int(digest, "hash", 0, _U64)))
-    return SummaryList(_decode_channel(fields[1]), wire.expect_int(fields[2], "buckets", 0, _U64), tuple(rows))
+    return OwnerSummaryList(_decode_channel(fields[1]), wire.expect_int(fields[2], "buckets", 0, _U64), tuple(rows))
 
 
 def _decode_entry_request(fields: list[object]) -> Message:
@@ -253,10 +255,10 @@ def _decode_delta(fields: list[object]) -> Message:
         groups.append(group)
         malformed += bad
     root = None if fields[3] is None else wire.expect_int(fields[3], "root", 0, _U64)
-    return Delta(_decode_channel(fields[1]), tuple(groups), root, malformed)
+    return GossipDelta(_decode_channel(fields[1]), tuple(groups), root, malformed)
 
 
-def _decode_group(encoded: object) -> tuple[EntryGroup, int]:
+def _decode_group(encoded: object) -> tuple[OwnerEntryGroup, int]:
     if not _has_min_fields(encoded, 3):
         _raise_truncated("group")
     fields = wire.expect_list(encoded, "group")
@@ -269,7 +271,7 @@ def _decode_group(encoded: object) -> tuple[EntryGroup, int]:
             entries.append(decode_entry(owner, raw))
         except WireError:
             malformed += 1
-    return EntryGroup(owner, identity, tuple(entries)), malformed
+    return OwnerEntryGroup(owner, identity, tuple(entries)), malformed
 
 
 def decode_entry(owner: PeerName, raw: object) -> GossipEntry:

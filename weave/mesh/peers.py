@@ -70,7 +70,7 @@ class MeshConfig:
         "services",
     )
     durable_channels: frozenset[str] = frozenset({"drains", "egress", "imports", "ipam", "services"})
-    retention: Mapping[str, RetentionRule] = field(default_factory=dict)
+    retention_by_channel: Mapping[str, RetentionRule] = field(default_factory=dict)
     """The retention rules by channel. A durable channel without a rule retains every entry that is not a tombstone."""
     decoders: Mapping[str, Decoder] = field(default_factory=dict)
     """The receivers' decoders by channel. This peer publishes no entry that its channel's decoder rejects."""

@@ -27,7 +27,7 @@ from weave.mesh.core import MeshCore
 from weave.mesh.dialing.dial_address import host_of
 from weave.mesh.effects import (
     ChannelChanged,
-    CloneSeen,
+    CloneStateChanged,
     CloseConnection,
     CommitToStore,
     DeliverUnicast,
@@ -80,7 +80,7 @@ _NOT_OWN_MESH = (RefusalReason.CLUSTER_CONFLICT, RefusalReason.CLUSTER_LEFT, Ref
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceConfig:
+class MeshServiceConfig:
     """The settings of the mesh's I/O layer. The settings of the mesh state machine are in `MeshConfig`."""
 
     listen: IPAddress | None
@@ -115,7 +115,7 @@ class MeshService:
     """Owns the control connections of this peer, and runs the mesh state machine."""
 
     def __init__(
-        self, identity: Identity, core: MeshCore, config: ServiceConfig, gate: AdmissionPolicy | None = None
+        self, identity: Identity, core: MeshCore, config: MeshServiceConfig, gate: AdmissionPolicy | None = None
     ) -> None:
         """Without a `gate`, the mesh uses the pre-shared keys of `config` for as long as it runs."""
         self.core = core
@@ -180,9 +180,9 @@ class MeshService:
         self._apply_effects(self.core.publish(channel, key, value, trio.current_time()))
         self.on_published(channel)
 
-    def schedule_sweep(self, due: float) -> None:
+    def schedule_stale_entry_sweep(self, due: float) -> None:
         """Set the time at which the entries of previous router processes are removed, unless that has happened."""
-        self.core.schedule_sweep(due)
+        self.core.schedule_stale_gossip_sweep(due)
         self._timer.reschedule()
 
     def send(self, destination: PeerName, kind: str, payload: bytes) -> None:
@@ -195,7 +195,7 @@ class MeshService:
 
     def forget(self, addresses: Sequence[str]) -> None:
         """Remove dial targets; existing connections stay up."""
-        self._apply_effects(self.core.forget(addresses, trio.current_time()))
+        self._apply_effects(self.core.remove_dial_targets(addresses, trio.current_time()))
 
     def disconnect(self, peer: PeerName, reason: str) -> None:
         """Close the control connections to a peer."""
@@ -262,7 +262,7 @@ class MeshService:
                 self.on_peers_changed()
             case CommitToStore(changes):
                 self.on_persist(changes)
-            case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneSeen() | ResumedFromSuspend():
+            case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneStateChanged() | ResumedFromSuspend():
                 self.on_local_event(effect)
 
     async def _run_timers(self) -> None:
@@ -334,7 +334,7 @@ class MeshService:
     async def _serve_inbound(self, stream: trio.SocketStream) -> None:
         """Serve an inbound connection."""
         address = remote_address(stream)
-        self.core.on_inbound_dial(host_of(address), trio.current_time())
+        self.core.on_inbound_connection(host_of(address), trio.current_time())
         self._half_open += 1
         try:
             async with stream:
@@ -418,7 +418,7 @@ class MeshService:
         reason = ConnectionFailure("shutting down")
         try:
             self._apply_effects(
-                self.core.connection_up(
+                self.core.on_connection_up(
                     connection_id,
                     remote,
                     address=address,

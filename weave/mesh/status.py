@@ -5,9 +5,9 @@ from collections import Counter
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.mesh import limits
-from weave.mesh.clones import Clones
+from weave.mesh.clones import CloneTracker
 from weave.mesh.connections import Connections
-from weave.mesh.dialing.attempts import TargetView
+from weave.mesh.dialing.attempts import DialTargetView
 from weave.mesh.dialing.planner import DialPlanner
 from weave.mesh.gossip.channel import live_keys
 from weave.mesh.gossip.entries import ChannelChange
@@ -37,7 +37,7 @@ class MeshStatus:
         self._connections = connections
         self._sender = sender
         self._planner = planner
-        self._clones = Clones()
+        self._clones = CloneTracker()
         self._now = 0.0
         """The time of the last event."""
 
@@ -91,7 +91,7 @@ class MeshStatus:
         """Return the connections of this peer, the oldest first."""
         return self._connections.views()
 
-    def targets(self) -> list[TargetView]:
+    def targets(self) -> list[DialTargetView]:
         """Return the dial state of the configured peer addresses, and of discovered peers that are not connected."""
         return self._planner.targets()
 
@@ -111,9 +111,9 @@ class MeshStatus:
         """Return, for every reachable peer, the neighbours to which its gossip is forwarded."""
         return self._network.broadcast_routes()
 
-    def counters(self) -> list[ChannelView]:
+    def channel_counters(self) -> list[ChannelView]:
         """Return the counters of all gossip channels."""
-        return self._gossip.views(self._sender.sent_bytes)
+        return self._gossip.channel_counters(self._sender.sent_bytes)
 
     def has_clone(self) -> bool:
         """Return whether a clone of this peer was detected recently."""

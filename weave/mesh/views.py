@@ -73,9 +73,9 @@ class ChannelView:
     """The counters of a gossip channel."""
 
     channel: str
-    owners: int
-    entries: int
-    merges: int
+    owner_count: int
+    entry_count: int
+    merged_entry_count: int
     """The number of new entries merged so far."""
     sent_bytes: int
     root_hash: str

@@ -22,15 +22,15 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net import limits, naming
 from weave.net.bridge import devices
-from weave.net.bridge.exposure import BridgeAddresses
+from weave.net.bridge.exposure import BridgeAddressManager
 from weave.net.bridge.groups import Membership, Receivers
 from weave.net.bridge.ports import BridgePorts
 from weave.net.containers.shaping import Limit
-from weave.net.containers.veth_pairs import VethPairs
+from weave.net.containers.veth_pairs import VethPairManager
 from weave.net.drift import DriftMonitor
 from weave.net.firewall.port_guard import guarded_port_of
-from weave.net.firewall.port_guard_table import PortGuard
-from weave.net.firewall.tables import Firewall, nftables_in
+from weave.net.firewall.port_guard_table import AntiSpoofingTable
+from weave.net.firewall.tables import WeaveFirewallTables, nftables_for_netns
 from weave.net.host import inspection, sysctl
 from weave.net.host.namespace import run_in_netns
 from weave.net.host_firewall.service import HostFirewall
@@ -48,7 +48,7 @@ from weave.net.model import (
     Remote,
 )
 from weave.net.overlay import Overlay
-from weave.net.plan import LocalEntries
+from weave.net.plan import LocalMacsAndIps
 from weave.net.repairs import DriftRepairLog
 from weave.netlink.connection import Netlink
 from weave.nft import admission
@@ -85,10 +85,10 @@ class Datapath:
         self._namespace = where
         self.repairs = DriftRepairLog()
         """The recent changes by other programs that the router has reverted."""
-        self._overlay = Overlay(config, mtu, netlink, where, self.repairs, Firewall(config, netfilter))
-        self._guard = PortGuard(netfilter, enabled=config.guard_sources)
-        self._veth_pairs = VethPairs(config, mtu, netlink, where, self._guard, grants, self.repairs)
-        self._exposure = BridgeAddresses(config, self._overlay, netlink, where, self.repairs)
+        self._overlay = Overlay(config, mtu, netlink, where, self.repairs, WeaveFirewallTables(config, netfilter))
+        self._guard = AntiSpoofingTable(netfilter, enabled=config.guard_sources)
+        self._veth_pairs = VethPairManager(config, mtu, netlink, where, self._guard, grants, self.repairs)
+        self._exposure = BridgeAddressManager(config, self._overlay, netlink, where, self.repairs)
         self._host_firewall = HostFirewall(config, netlink, where, self.repairs)
         self._monitor = DriftMonitor(
             netfilter,
@@ -100,7 +100,7 @@ class Datapath:
         )
         self._local_entries = Reconciler(
             "local-neighbours",
-            self._update_local_entries,
+            self._update_local_neighbours,
             debounce_s=limits.ATTACH_DEBOUNCE_S,
             impact="the bridge does not answer ARP and ND for new local containers",
         )
@@ -132,7 +132,7 @@ class Datapath:
             if not config.mtu:
                 bridge = devices.find_device(netlink, config.bridge)
                 mtu = carries if bridge is None else min(carries, max(bridge.mtu, config.least_mtu))
-            datapath = cls(config, netlink, nftables_in(netns), carries, mtu, netns, grants)
+            datapath = cls(config, netlink, nftables_for_netns(netns), carries, mtu, netns, grants)
             with (
                 closing(datapath._veth_pairs),
                 closing(datapath._overlay.snooping),
@@ -145,13 +145,13 @@ class Datapath:
 
     async def _adopt_kernel_state(self) -> None:
         await self._overlay.open()
-        self._exposure.adopt()
+        self._exposure.adopt_existing_addresses()
         self._veth_pairs.reconcile(self._overlay.bridge)
         self._overlay.remove_stale_bridges()
         attachments = self._veth_pairs.scan(adopting=True)
         await self._guard.start(map(guarded_port_of, attachments))
         self._veth_pairs.allow_sibling_interface_ips(attachments)
-        await self._update_local_entries()
+        await self._update_local_neighbours()
         log.info("datapath open", extra=fields(bridge=self._config.bridge, mtu=self.mtu, containers=len(attachments)))
 
     @property
@@ -172,7 +172,7 @@ class Datapath:
     @property
     def largest_payload(self) -> int:
         """Return the size of the largest UDP payload that leaves this host without fragmentation."""
-        return inspection.largest_payload(self._netlink, self._config.devices)
+        return inspection.max_udp_payload(self._netlink, self._config.devices)
 
     @property
     def has_enabled_forwarding(self) -> bool:
@@ -193,9 +193,9 @@ class Datapath:
         only if another program has changed nftables. With `entries`, always read all forwarding entries; otherwise read
         them only if another program has changed an entry, or every ten minutes.
         """
-        entries |= self._monitor.take_entry_drift()
+        entries |= self._monitor.take_forwarding_drift_flag()
         self._underlay = None
-        listing |= self._monitor.take_ruleset_change() or self._host_firewall.has_failed
+        listing |= self._monitor.take_ruleset_changed_flag() or self._host_firewall.has_failed
         if listing:
             await self._host_firewall.reconcile()  # first, because the host's firewall can block all containers
         await self._overlay.reconcile(entries=entries)
@@ -207,7 +207,7 @@ class Datapath:
                 await self._veth_pairs.set_mtu(self.mtu)
         if listing:
             await self._guard.table.apply()
-        await self._update_local_entries()
+        await self._update_local_neighbours()
 
     async def links_changed(self) -> None:
         """Wait until a container interface may have been removed or had its MTU changed since the last call.
@@ -295,7 +295,7 @@ class Datapath:
         """Return the `host_addresses` that have passed duplicate address detection, the most stable address first."""
         return inspection.addresses_by_stability(self._netlink, self._config.devices)
 
-    def routes_into(self, network: IPNetwork) -> list[ForeignRoute]:
+    def overlapping_routes(self, network: IPNetwork) -> list[ForeignRoute]:
         """Return the host's routes that overlap a container network and do not point to the bridge."""
         return inspection.overlapping_routes(self._netlink, network, self._config.bridge)
 
@@ -324,7 +324,7 @@ class Datapath:
         if self._is_running:
             self._local_entries.trigger()
         else:
-            await self._try_update_local_entries()
+            await self._try_update_local_neighbours()
         return attachment
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -353,14 +353,14 @@ class Datapath:
     async def detach(self, container: str, interface: str) -> None:
         """Remove a container's interface, if it exists."""
         await self._veth_pairs.detach(container, interface)
-        await self._try_update_local_entries()
+        await self._try_update_local_neighbours()
 
     async def remove_addresses(
         self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
     ) -> None:
         """Remove addresses from a container that stays attached. Missing addresses are ignored."""
         await self._veth_pairs.remove_addresses(container, interface, netns, addresses)
-        await self._try_update_local_entries()
+        await self._try_update_local_neighbours()
 
     async def attachments(self) -> list[Attachment]:
         """Return the attachments whose veth pairs exist, sorted by container and interface."""
@@ -372,15 +372,15 @@ class Datapath:
         """Read the state of a container's interface from the kernel; return None if it does not exist."""
         return await self._veth_pairs.inspect(container, interface, netns, self._overlay.bridge)
 
-    def host_end(self, container: str, interface: str) -> tuple[str, str]:
+    def host_veth_name_and_mac(self, container: str, interface: str) -> tuple[str, str]:
         """Return the name and MAC for the host end of a veth pair."""
-        return self._veth_pairs.host_end(container, interface)
+        return self._veth_pairs.host_end_name_and_mac(container, interface)
 
     def has_host_end(self, container: str, interface: str) -> bool:
         """Return whether the host end of a veth pair exists in the kernel."""
         return self._veth_pairs.has_host_end(container, interface)
 
-    async def shape(
+    async def limit_bandwidth(
         self, container: str, interface: str, netns: Path, *, to_container: Limit, from_container: Limit
     ) -> None:
         """Limit the ingress and egress bandwidth of a container."""
@@ -395,7 +395,7 @@ class Datapath:
 
     def restore_table_before_snat(self, table: ManagedTable) -> None:
         """After an nftables flush, restore `table` before the SNAT rules, so that no packet bypasses `table`."""
-        self._overlay.firewall.table.restore_after(table)
+        self._overlay.firewall.table.add_restore_dependency(table)
 
     def bridge_addresses(self) -> list[IPInterface]:
         """Return the IP addresses that weave assigned to the bridge."""
@@ -404,12 +404,12 @@ class Datapath:
     async def add_bridge_address(self, interface: IPInterface) -> None:
         """Add an address to the bridge, so that the host and the local containers can reach each other."""
         if await self._exposure.add(interface):
-            await self._update_local_entries()
+            await self._update_local_neighbours()
 
     async def remove_bridge_address(self, interface: IPInterface) -> None:
         """Remove an address from the bridge, if present."""
         if await self._exposure.remove(interface):
-            await self._update_local_entries()
+            await self._update_local_neighbours()
 
     async def restore_exposed_addresses(
         self, interfaces: Collection[IPInterface], lent: Collection[IPInterface], exposed: Collection[IPInterface] = ()
@@ -420,8 +420,8 @@ class Datapath:
         subnets of the addresses in `exposed` without SNAT. Addresses that other programs added to the bridge stay.
         """
         await self._exposure.restore(interfaces, lent, exposed)
-        await self._host_firewall.expose(self._exposure.exposed_subnets)
-        await self._update_local_entries()
+        await self._host_firewall.set_exposed_subnets(self._exposure.exposed_subnets)
+        await self._update_local_neighbours()
         self.repairs.is_started = True
 
     async def expose(self, interface: IPInterface, *, masquerade: bool = True) -> None:
@@ -432,12 +432,12 @@ class Datapath:
         """
         await self.add_bridge_address(interface)
         await self._exposure.expose(interface, masquerade=masquerade)
-        await self._host_firewall.expose(self._exposure.exposed_subnets)
+        await self._host_firewall.set_exposed_subnets(self._exposure.exposed_subnets)
 
     async def unexpose(self, interface: IPInterface) -> None:
         """Undo the routing and masquerading of `expose`, but keep the address on the bridge."""
         await self._exposure.unexpose(interface)
-        await self._host_firewall.expose(self._exposure.exposed_subnets)
+        await self._host_firewall.set_exposed_subnets(self._exposure.exposed_subnets)
 
     async def hide(self, interface: IPInterface) -> None:
         """Remove the host's overlay address from the bridge, and undo the routing and masquerading of `expose`."""
@@ -463,7 +463,7 @@ class Datapath:
         await self._overlay.wipe()
         await self._host_firewall.wipe()
 
-    def direct_links(self, networks: Sequence[IPNetwork]) -> "DirectLinks":
+    def create_direct_links(self, networks: Sequence[IPNetwork]) -> "DirectLinks":
         """Create the service for direct links, which bypass VXLAN on a LAN for containers in `networks`."""
         from weave.net.direct.service import DirectLinks
 
@@ -487,7 +487,7 @@ class Datapath:
         """Return the bridge's ports and forwarding entries as last programmed, without reading the kernel's state."""
         actual = self._overlay.table.cached_entries
         return BridgePorts(
-            self._veth_pairs.registry.by_index, self._overlay.vxlan_devices, actual.vteps, actual.neighbours
+            self._veth_pairs.registry.by_index, self._overlay.vxlan_devices, actual.vtep_by_mac, actual.neighbours
         )
 
     def bridge_state(self) -> BridgeState:
@@ -514,7 +514,7 @@ class Datapath:
             "firewall_changes_total": self._overlay.firewall.table.changes,
             "guard_dropped_total": self._nftables.packet_count(GUARD),
             "source_guard_dropped_total": self._nftables.packet_count(PORTS),
-            "remote_endpoints": len(actual.vteps),
+            "remote_endpoints": len(actual.vtep_by_mac),
             "remote_hosts": len(actual.flood_vteps),
             "pruned_groups": len({mac for mac, _ in actual.multicast_entries}),
             "neighbours": len(actual.neighbours),
@@ -529,14 +529,14 @@ class Datapath:
     decide = plan_interface
     end_direct_links = remove_direct_links
 
-    async def _update_local_entries(self) -> None:
+    async def _update_local_neighbours(self) -> None:
         registry = self._veth_pairs.registry
         await self._overlay.set_local_entries(
-            LocalEntries(registry.macs, registry.neighbours, self._exposure.packed_addresses),
+            LocalMacsAndIps(registry.macs, registry.neighbours, self._exposure.packed_addresses),
             registry.take_changed_addresses,
         )
 
-    async def _try_update_local_entries(self) -> None:
+    async def _try_update_local_neighbours(self) -> None:
         """Update the neighbour entries of local containers. Ignore a failure: the reconciler logs it and retries."""
         with trio.CancelScope(shield=True), suppress(EnvironmentFailure):
             await self._local_entries.reconcile_now()

@@ -14,7 +14,7 @@ from functools import partial
 
 import trio
 
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.altered_entries import ExpectedForwardingEntries, ForwardingDriftTracker
@@ -89,7 +89,7 @@ class DriftMonitor:
         ):
             yield
 
-    def take_ruleset_change(self) -> bool:
+    def take_ruleset_changed_flag(self) -> bool:
         """Return whether another program has changed nftables since the last call."""
         self._nftables.poll()
         has_changed = self._has_ruleset_changed
@@ -108,7 +108,7 @@ class DriftMonitor:
         """Wake the caller of `wait_for_port_change`."""
         self._ports_changed.set()
 
-    def take_entry_drift(self) -> bool:
+    def take_forwarding_drift_flag(self) -> bool:
         """Return whether forwarding or neighbour entries may have been altered since the last call."""
         is_altered = self._has_lost_notifications or bool(self._entry_drift)
         self._has_lost_notifications = False
@@ -146,7 +146,7 @@ class DriftMonitor:
     async def _poll_legacy_iptables(self) -> None:
         """Poll iptables-legacy, for which the kernel sends no notifications."""
         while True:
-            await sleep_aligned(LEGACY_INTERVAL_S)
+            await sleep_aligned_to_second(LEGACY_INTERVAL_S)
             if self._host_firewall.has_iptables_legacy_changed():
                 return
 

@@ -25,14 +25,14 @@ DEFAULT_BRIDGE = "weave"
 
 
 @dataclass(frozen=True, slots=True)
-class OpenPort:
+class RequiredInboundPort:
     """A port or IP protocol that the host's firewall must allow inbound."""
 
     protocol: str
     """`tcp`, `udp` or `esp`."""
     port: int = 0
     """The port number; only for TCP and UDP."""
-    is_for_containers: bool = False
+    is_used_by_containers: bool = False
     """True if containers use the port; False if other hosts do."""
 
 
@@ -64,7 +64,7 @@ class DatapathConfig:
     """Drop packets that a container sends with a spoofed source MAC or address."""
     host_firewall: bool = True
     """Add rules to the host's firewall that accept weave's traffic."""
-    services: tuple[OpenPort, ...] = ()
+    services: tuple[RequiredInboundPort, ...] = ()
     """The ports and protocols of this host that the firewall must accept."""
 
     @property
@@ -83,14 +83,14 @@ class DatapathConfig:
         return f"vxlan6-{self.port}"
 
     @property
-    def tunnels(self) -> dict[int, str]:
+    def tunnel_device_names(self) -> dict[int, str]:
         """Names of the tunnel devices, by IP version of the underlay."""
         return {4: self.vxlan, 6: self.vxlan6, SLEEVE_VERSION: self.sleeve}
 
     @property
     def devices(self) -> tuple[str, ...]:
         """Names of weave's devices, without veth pairs."""
-        return *self.tunnels.values(), WIREGUARD_DEVICE, DIRECT_DEVICE, self.bridge
+        return *self.tunnel_device_names.values(), WIREGUARD_DEVICE, DIRECT_DEVICE, self.bridge
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +235,7 @@ class ForwardingEntries:
 
     flood_vteps: frozenset[Packed]
     """Underlay addresses that get a copy of every broadcast and of frames for unknown MACs."""
-    vteps: Mapping[Mac, Packed]
+    vtep_by_mac: Mapping[Mac, Packed]
     """The underlay address for each MAC, or `SLEEVE`. Its IP version determines the VXLAN device."""
     neighbours: Mapping[Packed, Mac]
     """The MAC for each overlay address, with which the bridge answers ARP and ND."""

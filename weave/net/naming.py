@@ -91,7 +91,7 @@ def check_mac(mac: str) -> str:
     return lowered
 
 
-def peer_mac(purpose: str, peer: PeerName) -> str:
+def derive_peer_mac(purpose: str, peer: PeerName) -> str:
     """Return a MAC hashed from a label (`purpose`) and a peer name, so that every host computes the same MAC."""
     return _locally_administered_mac(_digest(purpose, peer))
 

@@ -29,7 +29,7 @@ from weave.netlink.nftables import (
     NFT_MSG_DELRULE,
     NFT_MSG_NEWCHAIN,
     NFT_MSG_NEWRULE,
-    changed_chain,
+    changed_chain_and_hook,
     changed_table,
 )
 from weave.netlink.replies import read_link, read_multicast_groups
@@ -142,7 +142,7 @@ def is_firewall_drift(notification: KernelReply, deciding_chains: Collection[str
         return table in _DATAPATH_TABLES
     if kind not in (NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_DELRULE):
         return False
-    chain, hook = changed_chain(notification)
+    chain, hook = changed_chain_and_hook(notification)
     if kind == NFT_MSG_NEWCHAIN:
         return hook in (NF_INET_LOCAL_IN, NF_INET_FORWARD)
     return chain in deciding_chains or chain in WEAVE_CHAINS or chain.upper() in _CHAINS_OF_HOOKS

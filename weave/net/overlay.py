@@ -22,8 +22,8 @@ from weave.net.bridge.forwarding import ADDRESS_BYTES, ForwardingTable
 from weave.net.bridge.groups import Membership, Receivers, is_pruned, multicast_entries, multicast_mac
 from weave.net.bridge.queries import general_query_frames
 from weave.net.containers.frames import gratuitous_frame
-from weave.net.containers.gratuitous import send_gratuitous
-from weave.net.firewall.tables import Firewall
+from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
+from weave.net.firewall.tables import WeaveFirewallTables
 from weave.net.host import inspection, sysctl
 from weave.net.host.namespace import run_in_netns, run_in_netns_async
 from weave.net.limits import MAX_ANNOUNCED_GROUPS, MEMBERSHIP_DEBOUNCE_S
@@ -39,7 +39,7 @@ from weave.net.model import (
     Remote,
 )
 from weave.net.notifications import OverlayDevices, is_membership_change
-from weave.net.plan import ForwardingChange, LocalEntries, merge_changes, plan_flood_and_multicast
+from weave.net.plan import ForwardingChange, LocalMacsAndIps, merge_changes, plan_flood_and_multicast
 from weave.net.repairs import DriftRepairLog
 from weave.netlink import messages
 from weave.netlink.connection import Netlink
@@ -102,7 +102,7 @@ class Overlay:
         netlink: Netlink,
         namespace: int | None,
         repairs: DriftRepairLog,
-        firewall: Firewall,
+        firewall: WeaveFirewallTables,
     ) -> None:
         self.local = NO_LOCAL
         self.mtu = mtu
@@ -137,10 +137,10 @@ class Overlay:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones."""
         self._versions |= {
             version
-            for version, name in self._config.tunnels.items()
+            for version, name in self._config.tunnel_device_names.items()
             if devices.find_device(self._netlink, name) is not None
         }
-        self.firewall.adopt()
+        self.firewall.adopt_existing_tables()
         self._remove_devices(stale_devices.stale_tunnels(inspection.links(self._netlink), self._config))
         self._reconcile_devices()
         if self._config.vxlan in self._failed:
@@ -172,7 +172,7 @@ class Overlay:
                     trio.current_time(),
                 )
             self._stale |= entries or trio.current_time() > self._compared_at + limits.RESYNC_INTERVAL_S
-            await self._program_entries(cached)
+            await self._program_forwarding_entries(cached)
             await self.firewall.table.apply()
 
     @property
@@ -210,7 +210,7 @@ class Overlay:
         addresses: dict[Mac, list[IPInterface]] = {}
         for packed, owner in actual.neighbours.items():
             addresses.setdefault(owner, []).append(ip_interface(ip_address(packed)))
-        for mac, vtep in sorted(actual.vteps.items()):
+        for mac, vtep in sorted(actual.vtep_by_mac.items()):
             yield vtep, Endpoint(mac.hex(":"), tuple(addresses.get(mac, ())), "", "", None)
 
     async def next_hop(self, address: IPAddress, mac: str) -> NextHop:
@@ -218,11 +218,15 @@ class Overlay:
         table = ForwardingTable(self._netlink)
         await self._dump_entries_into(table)
         neighbour = table.neighbour_mac(Packed(address.packed))
-        vtep = table.cached_entries.vteps.get(Mac(mac_bytes(mac)))
+        vtep = table.cached_entries.vtep_by_mac.get(Mac(mac_bytes(mac)))
         device = (
             None
             if vtep is None
-            else next(name for version, name in self._config.tunnels.items() if ADDRESS_BYTES[version] == len(vtep))
+            else next(
+                name
+                for version, name in self._config.tunnel_device_names.items()
+                if ADDRESS_BYTES[version] == len(vtep)
+            )
         )
         return NextHop(
             None if neighbour is None else neighbour.hex(":"), device, ip_address(vtep) if vtep and any(vtep) else None
@@ -240,13 +244,13 @@ class Overlay:
         async with self._lock:
             needed = set(map(_tunnel_ip_version, self._remotes)) | {address.version for address in accepted}
             self._versions = needed | {
-                version for version in self._versions if self._config.tunnels[version] not in self._failed
+                version for version in self._versions if self._config.tunnel_device_names[version] not in self._failed
             }
             if self._failed or needed - self._tunnels.keys():
                 self._reconcile_devices()
             self.firewall.vteps = vteps | frozenset(accepted)
             await self.firewall.table.apply()
-            await self._program_entries()
+            await self._program_forwarding_entries()
 
     async def remove_sleeve(self) -> None:
         """Remove the sleeve's TAP device. `set_remotes` creates the device again when a peer needs it."""
@@ -255,21 +259,21 @@ class Overlay:
             if (device := devices.find_device(self._netlink, self._config.sleeve)) is not None:
                 self._remove_devices([device])
                 self._reconcile_devices()
-                await self._program_entries()
+                await self._program_forwarding_entries()
 
     async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the set of remote endpoints (overlay interfaces on other hosts), and update the kernel's entries."""
         async with self._lock:
             for _ in self._desired.set_endpoints(endpoints):
                 await trio.lowlevel.checkpoint()
-            await self._program_entries()
+            await self._program_forwarding_entries()
 
     async def set_receivers(self, receivers: Receivers) -> None:
         """Set the receiving peers of each multicast group. Unlisted groups are flooded to all peers."""
         if receivers != self._receivers:
             self._receivers = receivers
             async with self._lock:
-                await self._program_entries()
+                await self._program_forwarding_entries()
 
     def multicast_membership(self) -> Membership:
         """Return the multicast groups with members on this host."""
@@ -278,10 +282,10 @@ class Overlay:
     async def send_multicast_queries(self) -> None:
         """Send IGMP and MLD general queries to the containers of all hosts."""
         frames = general_query_frames(mac_bytes(naming.bridge_mac(self._config.peer)))
-        await run_in_netns_async(self._namespace, partial(send_gratuitous, self._config.bridge, frames))
+        await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
 
     async def set_local_entries(
-        self, local: LocalEntries, take_changes: Callable[[], tuple[set[Mac], set[Packed]]]
+        self, local: LocalMacsAndIps, take_changes: Callable[[], tuple[set[Mac], set[Packed]]]
     ) -> None:
         """Replace the local MACs and IPs, which take priority over conflicting MACs and IPs from peers.
 
@@ -290,7 +294,7 @@ class Overlay:
         self.local = local
         async with self._lock:
             self._desired.set_local_entries(local, *take_changes())
-            await self._program_entries()
+            await self._program_forwarding_entries()
 
     async def set_mtu(self, mtu: int) -> None:
         """Set the MTU of the bridge and of its tunnel devices."""
@@ -333,7 +337,7 @@ class Overlay:
     def _reconcile_devices(self) -> None:
         ipv6 = self.mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
         desired = devices.desired_devices(self._config, self.mtu, self._versions, ipv6=ipv6)
-        result = devices.reconcile(desired, self._netlink, self._namespace)
+        result = devices.reconcile_devices(desired, self._netlink, self._namespace)
         if result.change_count:
             self.device_steps += result.change_count
             log.info(
@@ -348,7 +352,9 @@ class Overlay:
         links = result.links
         self._failed = result.errors
         self.bridge = links[self._config.bridge].index
-        tunnels = {version: links[name].index for version, name in self._config.tunnels.items() if name in links}
+        tunnels = {
+            version: links[name].index for version, name in self._config.tunnel_device_names.items() if name in links
+        }
         if tunnels != self._tunnels:
             self._tunnels = tunnels
             self._stale = True
@@ -375,7 +381,7 @@ class Overlay:
             for _ in table.read(netlink, self.bridge, self._tunnels):
                 await trio.lowlevel.checkpoint()
 
-    async def _program_entries(self, cached: ForwardingEntries | None = None) -> None:
+    async def _program_forwarding_entries(self, cached: ForwardingEntries | None = None) -> None:
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 if attempt > 1:
@@ -416,8 +422,8 @@ class Overlay:
     def _detect_entry_drift(self, cached: ForwardingEntries | None) -> None:
         """Compare the kernel's FDB and neighbour entries with the desired entries, and record any drift."""
         actual = self.table.cached_entries
-        if cached is not None and (cached.vteps, cached.neighbours, cached.flood_vteps) != (
-            actual.vteps,
+        if cached is not None and (cached.vtep_by_mac, cached.neighbours, cached.flood_vteps) != (
+            actual.vtep_by_mac,
             actual.neighbours,
             actual.flood_vteps,
         ):
@@ -431,15 +437,15 @@ class Overlay:
     async def _apply_change(self, change: ForwardingChange) -> None:
         if not change:
             return
-        moved = self._gratuitous_frames(change)
+        moved = self._gratuitous_arp_nd_frames(change)
         self._stale = True
         for _ in self.table.apply(change):
             await trio.lowlevel.checkpoint()
         self._stale = False
         if moved and self.local.neighbours:
-            await run_in_netns_async(self._namespace, partial(send_gratuitous, self._config.bridge, moved))
+            await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
 
-    def _gratuitous_frames(self, change: ForwardingChange) -> list[bytes]:
+    def _gratuitous_arp_nd_frames(self, change: ForwardingChange) -> list[bytes]:
         """Return gratuitous ARP and ND frames that notify local containers of remote IPs whose MAC has changed.
 
         The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them.

@@ -35,7 +35,7 @@ class DesiredDevice:
     options: Mapping[int, bytes] = field(default_factory=dict)
     master: str | None = None
     port_options: Mapping[int, bytes] = field(default_factory=dict)
-    no_link_local: bool = False
+    disables_ipv6_link_local: bool = False
     """The device gets no link-local IPv6 address."""
     group: int | None = None
     """The device group; None accepts any group."""
@@ -73,7 +73,7 @@ class RemoveDevice:
 
 
 @dataclass(frozen=True, slots=True)
-class NameConflict:
+class DeviceNameConflict:
     """A name conflict: another program's device already has the desired name."""
 
     name: str
@@ -98,7 +98,7 @@ class AlterDevice:
     up: bool = False
 
 
-DeviceStep = CreateDevice | RemoveDevice | NameConflict | AlterDevice
+DeviceStep = CreateDevice | RemoveDevice | DeviceNameConflict | AlterDevice
 
 
 def plan_devices(devices: Sequence[DesiredDevice], actual: Mapping[str, ActualDevice]) -> list[DeviceStep]:
@@ -112,15 +112,15 @@ def plan_devices(devices: Sequence[DesiredDevice], actual: Mapping[str, ActualDe
         if device is None:
             steps.append(CreateDevice(desired))
         elif device.kind != desired.kind:
-            steps.append(NameConflict(desired.name, device.kind, desired.kind))
+            steps.append(DeviceNameConflict(desired.name, device.kind, desired.kind))
         elif _changed_options(desired.immutable_options, device.options):
             steps.append(RemoveDevice(desired.name, device.index))
         elif desired.master is None or desired.master in actual:
-            steps += _plan_alteration(desired, device)
+            steps += _plan_device_changes(desired, device)
     return steps
 
 
-def _plan_alteration(desired: DesiredDevice, device: ActualDevice) -> list[DeviceStep]:
+def _plan_device_changes(desired: DesiredDevice, device: ActualDevice) -> list[DeviceStep]:
     untouched = AlterDevice(desired.name, device.index, desired.kind)
     change = AlterDevice(
         desired.name,
@@ -131,7 +131,7 @@ def _plan_alteration(desired: DesiredDevice, device: ActualDevice) -> list[Devic
         options=_changed_options(desired.options, device.options),
         master=desired.master if desired.master != device.master else None,
         port_options=_changed_options(desired.port_options, device.port_options),
-        remove_link_local=desired.no_link_local and not device.has_no_link_local,
+        remove_link_local=desired.disables_ipv6_link_local and not device.has_no_link_local,
         group=desired.group if desired.group not in (None, device.group) else None,
         up=not device.is_up,
     )
@@ -146,7 +146,7 @@ def _changed_options(desired: Mapping[int, bytes], actual: Mapping[int, bytes]) 
 
 
 @dataclass(frozen=True, slots=True)
-class LocalEntries:
+class LocalMacsAndIps:
     """The MACs and IPs on this host. If a peer announces the same MAC or IP, the local entry takes priority."""
 
     macs: Container[Mac]

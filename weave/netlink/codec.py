@@ -93,7 +93,7 @@ def text(kind: int, value: str) -> bytes:
     return attribute(kind, value.encode() + b"\0")
 
 
-def mapping(kind: int, values: Mapping[int, bytes]) -> bytes:
+def nested_from_mapping(kind: int, values: Mapping[int, bytes]) -> bytes:
     """Pack a nested attribute from a map of attribute types to payloads, sorted by type."""
     return nested(kind, *(attribute(key, values[key]) for key in sorted(values)))
 

@@ -197,7 +197,7 @@ def create_entry(entry: NatEntry, timeout_s: int, *, reply_zone: int = 0) -> Mes
         attribute(CTA_TIMEOUT, timeout_s.to_bytes(4)),
     ]
     if entry.protocol == IPPROTO_TCP:
-        attributes.append(_be_liberal_attribute(attribute(CTA_PROTOINFO_TCP_STATE, bytes([entry.tcp_state]))))
+        attributes.append(_tcp_be_liberal_attribute(attribute(CTA_PROTOINFO_TCP_STATE, bytes([entry.tcp_state]))))
     return Message(
         _message_type(IPCTNL_MSG_CT_NEW), NLM_F_CREATE | NLM_F_EXCL, GENERIC.pack(family, 0, 0) + b"".join(attributes)
     )
@@ -239,10 +239,10 @@ def set_tcp_liberal(connection: FiveTuple, zone: int = 0) -> Message:
     Also clear the entry's flags `TCP_DATA_UNACKNOWLEDGED` and `TCP_MAXACK_SET`, in both directions.
     """
     in_zone = attribute(CTA_ZONE, zone.to_bytes(2)) if zone else b""
-    return _entry_message(IPCTNL_MSG_CT_NEW, connection, in_zone + _be_liberal_attribute())
+    return _entry_message(IPCTNL_MSG_CT_NEW, connection, in_zone + _tcp_be_liberal_attribute())
 
 
-def _be_liberal_attribute(state: bytes = b"") -> bytes:
+def _tcp_be_liberal_attribute(state: bytes = b"") -> bytes:
     flags = bytes([TCP_BE_LIBERAL, TCP_BE_LIBERAL | TCP_DATA_UNACKNOWLEDGED | TCP_MAXACK_SET])  # value and mask
     return nested(
         CTA_PROTOINFO,

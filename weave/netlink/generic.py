@@ -24,7 +24,7 @@ def get_family(name: str) -> Message:
     )
 
 
-def read_family(body: bytes) -> int:
+def read_family_id(body: bytes) -> int:
     """Read the reply to `get_family`."""
     read_header(GENERIC, body)
     number = read_attributes(body, GENERIC.size).get(CTRL_ATTR_FAMILY_ID, b"")

@@ -77,7 +77,9 @@ def dump_links(master: int | None = None) -> Message:
 def create_link(name: str, kind: str, mac: str, data: Mapping[int, bytes]) -> Message:
     """Create a device. It is down at first."""
     info = codec.nested(
-        nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, kind.encode()), codec.mapping(nl.IFLA_INFO_DATA, data)
+        nl.IFLA_LINKINFO,
+        codec.attribute(nl.IFLA_INFO_KIND, kind.encode()),
+        codec.nested_from_mapping(nl.IFLA_INFO_DATA, data),
     )
     body = LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, name)
     return Message(
@@ -131,7 +133,7 @@ def set_down(index: int) -> Message:
     return Message(nl.RTM_NEWLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, index, 0, nl.IFF_UP))
 
 
-def rename(index: int, name: str) -> Message:
+def rename_link(index: int, name: str) -> Message:
     """Rename a link; before Linux 6.2, the link must be down."""
     return _change_link_message(index, "", codec.text(nl.IFLA_IFNAME, name))
 
@@ -168,7 +170,9 @@ def set_link_info_data(index: int, kind: str, data: Mapping[int, bytes]) -> Mess
         index,
         "",
         codec.nested(
-            nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, kind.encode()), codec.mapping(nl.IFLA_INFO_DATA, data)
+            nl.IFLA_LINKINFO,
+            codec.attribute(nl.IFLA_INFO_KIND, kind.encode()),
+            codec.nested_from_mapping(nl.IFLA_INFO_DATA, data),
         ),
     )
 
@@ -192,7 +196,7 @@ def set_bridge_port(
         codec.nested(
             nl.IFLA_LINKINFO,
             codec.attribute(nl.IFLA_INFO_SLAVE_KIND, b"bridge"),
-            codec.mapping(nl.IFLA_INFO_SLAVE_DATA, options),
+            codec.nested_from_mapping(nl.IFLA_INFO_SLAVE_DATA, options),
         ),
         up=up,
     )

@@ -186,7 +186,7 @@ def read_set_name(body: bytes) -> str:
     return read_text(read_attributes(body, GENERIC.size).get(NFTA_SET_NAME))
 
 
-def changed_set(notification: KernelReply) -> str | None:
+def changed_set_name(notification: KernelReply) -> str | None:
     """Return the name of the set whose elements changed; None for a notification of any other change."""
     is_element = notification.kind in (_message_type(NFT_MSG_NEWSETELEM), _message_type(NFT_MSG_DELSETELEM))
     return read_set_name(notification.body) if is_element else None
@@ -209,7 +209,7 @@ def changed_table(notification: KernelReply) -> str:
     return read_text(read_attributes(notification.body, GENERIC.size).get(NFTA_TABLE_NAME))
 
 
-def changed_chain(notification: KernelReply) -> tuple[str, int | None]:
+def changed_chain_and_hook(notification: KernelReply) -> tuple[str, int | None]:
     """Return the chain name in a rule or chain notification, and the chain's hook number (None if absent)."""
     attributes = read_attributes(notification.body, GENERIC.size)
     if notification.kind & 0xFF in (NFT_MSG_NEWRULE, NFT_MSG_DELRULE):

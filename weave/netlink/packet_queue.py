@@ -44,7 +44,7 @@ class QueuedPacket(NamedTuple):
     """The packet, starting at the IP header."""
 
 
-def bind(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Message]:
+def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Message]:
     """Bind to an NFQUEUE. The queue fails open: when `max_waiting` packets are queued, further packets are accepted."""
     head = GENERIC.pack(0, 0, queue)
     return [

@@ -34,7 +34,7 @@ class Rule(NamedTuple):
     priority: int
     destination: IPNetwork | None
     is_added_by_weave: bool
-    """Whether `add_main_rule` has added the rule."""
+    """Whether `add_lookup_main_rule` has added the rule."""
 
 
 def dump_rules(version: int) -> Message:
@@ -61,7 +61,7 @@ def _pack_rule(version: int, priority: int, table: int, destination_bits: int = 
     )
 
 
-def _pack_main_rule(priority: int, destination: IPNetwork) -> bytes:
+def _pack_main_table_rule(priority: int, destination: IPNetwork) -> bytes:
     return (
         _pack_rule(destination.version, priority, nl.RT_TABLE_MAIN, destination_bits=destination.prefixlen)
         + codec.attribute(_FRA_DST, destination.network_address.packed)
@@ -69,14 +69,14 @@ def _pack_main_rule(priority: int, destination: IPNetwork) -> bytes:
     )
 
 
-def add_main_rule(priority: int, destination: IPNetwork) -> Message:
+def add_lookup_main_rule(priority: int, destination: IPNetwork) -> Message:
     """Add the rule `to DESTINATION lookup main`."""
-    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, _pack_main_rule(priority, destination))
+    return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, _pack_main_table_rule(priority, destination))
 
 
 def delete_main_rule(priority: int, destination: IPNetwork) -> Message:
-    """Revert `add_main_rule`."""
-    return Message(nl.RTM_DELRULE, 0, _pack_main_rule(priority, destination))
+    """Revert `add_lookup_main_rule`."""
+    return Message(nl.RTM_DELRULE, 0, _pack_main_table_rule(priority, destination))
 
 
 def add_rule(

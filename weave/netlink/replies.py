@@ -196,7 +196,7 @@ def read_link(body: bytes) -> NetworkDevice:
         peer_index=read_u32(attributes.get(IFLA_LINK)),
         peer_namespace=None if namespace is None else read_u32(namespace),
         alias=read_text(attributes.get(IFLA_IFALIAS)),
-        ipv6_addr_gen_mode=_address_mode(attributes.get(IFLA_AF_SPEC)),
+        ipv6_addr_gen_mode=_ipv6_addr_gen_mode(attributes.get(IFLA_AF_SPEC)),
         info_data=_read_nested(info.get(IFLA_INFO_DATA)),
         port_options=_read_nested(info.get(IFLA_INFO_SLAVE_DATA)),
         group=read_u32(attributes.get(IFLA_GROUP)),
@@ -318,7 +318,7 @@ def _read_nested(payload: bytes | None) -> Mapping[int, bytes]:
     return NOTHING if payload is None else read_attributes(payload)
 
 
-def _address_mode(spec: bytes | None) -> int | None:
+def _ipv6_addr_gen_mode(spec: bytes | None) -> int | None:
     mode = _read_nested(_read_nested(spec).get(AF_INET6)).get(IFLA_INET6_ADDR_GEN_MODE)
     return mode[0] if mode else None
 

@@ -26,7 +26,7 @@ from weave.netlink.nftables import (
 NFTA_SET_ELEM_EXPR = 7
 
 
-class CountedElement(NamedTuple):
+class ElementWithCounters(NamedTuple):
     """An element of an nftables set, with its packet and byte counters."""
 
     key: bytes
@@ -52,7 +52,7 @@ def dump_elements(family: int, table: str, name: str) -> Message:
     return Message(NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETSETELEM, 0, body)
 
 
-def read_elements(body: bytes) -> Iterator[CountedElement]:
+def read_elements(body: bytes) -> Iterator[ElementWithCounters]:
     """Decode one reply to `dump_elements`. An element without a counter reports a count of 0."""
     attributes = read_attributes(body, GENERIC.size)
     for encoded in read_list(attributes.get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
@@ -60,7 +60,7 @@ def read_elements(body: bytes) -> Iterator[CountedElement]:
         key = read_attributes(element.get(NFTA_SET_ELEM_KEY, b"")).get(NFTA_DATA_VALUE, b"")
         expression = read_attributes(element.get(NFTA_SET_ELEM_EXPR, b""))
         counter = read_attributes(expression.get(NFTA_EXPR_DATA, b""))
-        yield CountedElement(
+        yield ElementWithCounters(
             key,
             int.from_bytes(counter.get(NFTA_COUNTER_PACKETS, b"")),
             int.from_bytes(counter.get(NFTA_COUNTER_BYTES, b"")),

@@ -60,7 +60,7 @@ class WireGuardPeer:
     allowed_ips: frozenset[IPNetwork] = frozenset()
     keepalive_s: int = 0
     """Interval of keepalives; 0 for none."""
-    last_handshake_s: int = 0
+    last_handshake_at: int = 0
     """The wall-clock time of the last handshake; 0 if there was no handshake."""
     received_bytes: int = 0
     """Bytes."""

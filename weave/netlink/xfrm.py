@@ -69,7 +69,7 @@ _FAMILY = {4: AF_INET, 6: AF_INET6}
 
 
 @dataclass(frozen=True, slots=True)
-class Association:
+class SecurityAssociation:
     """An IPsec security association (SA): one direction of ESP between two hosts."""
 
     source: IPAddress
@@ -128,7 +128,7 @@ class SaAcquire:
     destination: IPAddress
 
 
-def add_association(association: Association) -> Message:
+def add_association(association: SecurityAssociation) -> Message:
     """Add an SA. Fails with EEXIST if an SA with the same destination and SPI exists."""
     version = association.source.version
     body = b"".join(
@@ -255,7 +255,7 @@ def read_policy(body: bytes) -> PolicyState | None:
     )
 
 
-def read_expire(body: bytes) -> SaExpired:
+def read_sa_expiry(body: bytes) -> SaExpired:
     """Read an XFRM_MSG_EXPIRE."""
     _require_length(body, EXPIRE_BYTES)
     source, destination, spi = _read_sa_id(body)

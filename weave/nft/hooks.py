@@ -258,14 +258,14 @@ def hook_of(table: TableName, chain: str) -> tuple[str, BaseChain]:
     return _BY_NAME[table, chain]
 
 
-def is_quotable(interface: str) -> bool:
+def is_quotable_ifname(interface: str) -> bool:
     """Return whether an interface name is safe to quote for nft, which cannot escape `"` or the wildcard `*`."""
     return interface.isprintable() and not set(interface) & set('"\\*')
 
 
 def quote_interface(interface: str) -> str:
     """Return an interface name as an nft string; raise `EnvironmentFailure` if nft would read the name as syntax."""
-    if not is_quotable(interface):
+    if not is_quotable_ifname(interface):
         raise EnvironmentFailure(
             f"nftables cannot match the interface {interface!r}, because its name has a quote, "
             "backslash or asterisk; rename the interface with `ip link set`"

@@ -22,7 +22,7 @@ from weave.hooks import Hook
 from weave.logs import fields
 from weave.netlink.codec import KernelReply, MalformedNetlink, Message
 from weave.netlink.connection import NetlinkFailure
-from weave.netlink.nftables import STALE, changed_set, changed_table
+from weave.netlink.nftables import STALE, changed_set_name, changed_table
 from weave.nft.conntrack import ConntrackCleaner
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, host_nftables
@@ -104,7 +104,7 @@ class ManagedTable:
         """Return the `Table` last loaded into the kernel; None if the table does not exist or its state is unknown."""
         return self._loaded.get(name)
 
-    def restore_after(self, other: "ManagedTable") -> None:
+    def add_restore_dependency(self, other: "ManagedTable") -> None:
         """After `nft flush ruleset`, restore `other` before these tables, so that no packet bypasses its drop rules."""
         self._restored_first.append(other.apply)
 
@@ -166,7 +166,7 @@ class ManagedTable:
     def _on_notifications(self, notifications: Sequence[KernelReply] | None) -> None:
         try:
             changes = {
-                (notification.body[:1], changed_table(notification), changed_set(notification))
+                (notification.body[:1], changed_table(notification), changed_set_name(notification))
                 for notification in notifications or ()
             }
         except MalformedNetlink:
@@ -223,7 +223,7 @@ class ManagedTable:
     def _take_drifted_tables(self, desired: Desired) -> set[TableName]:
         """Report and return the tables that another program has changed since the last reconcile."""
         if self._must_verify:
-            self._verify(desired)
+            self._verify_kernel_tables(desired)
         damaged = self._drifted
         self._drifted = set()
         self._must_verify = False
@@ -233,7 +233,7 @@ class ManagedTable:
                 self.on_damaged(name)
         return damaged
 
-    def _verify(self, desired: Desired) -> None:
+    def _verify_kernel_tables(self, desired: Desired) -> None:
         """Compare the kernel's tables with the loaded ones, because notifications may have been lost."""
         for name, loaded in list(self._loaded.items()):
             actual = self.kernel.table_schema(name)

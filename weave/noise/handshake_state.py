@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from weave.noise.cipher_state import CipherState
 from weave.noise.keys import DH_BYTES, KeyPair, NoiseError
-from weave.noise.protocol import MAX_MESSAGE_BYTES, TAG_BYTES, NoiseProtocol, PatternToken
+from weave.noise.protocol import MAX_MESSAGE_BYTES, TAG_BYTES, NoisePatternToken, NoiseProtocol
 from weave.noise.symmetric_state import SymmetricState
 
 PSK_BYTES = 32
@@ -92,7 +92,7 @@ class HandshakeState:
         rest = message
         for token in tokens:
             rest = self._read_token(token, rest)
-        if tokens[-1] is PatternToken.PSK:
+        if tokens[-1] is NoisePatternToken.PSK:
             return self._decrypt_with_any_psk(rest)
         return self._symmetric.decrypt_and_hash(rest)
 
@@ -108,7 +108,7 @@ class HandshakeState:
         from_initiator, from_responder = self._symmetric.split_keys()
         return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
 
-    def _next_tokens(self, *, writing: bool) -> tuple[PatternToken, ...]:
+    def _next_tokens(self, *, writing: bool) -> tuple[NoisePatternToken, ...]:
         assert not self.is_finished, "the handshake is finished"
         local = (self._next_message % 2 == 0) == self._initiator
         assert local == writing, "the pattern expects the next message in the other direction"
@@ -116,28 +116,28 @@ class HandshakeState:
         self._next_message += 1
         return tokens
 
-    def _write_token(self, token: PatternToken) -> bytes:
-        if token is PatternToken.E:
+    def _write_token(self, token: NoisePatternToken) -> bytes:
+        if token is NoisePatternToken.E:
             self._ephemeral = KeyPair.from_private(self._ephemeral_seed)
             self._mix_ephemeral(self._ephemeral.public)
             return self._ephemeral.public
-        if token is PatternToken.S:
+        if token is NoisePatternToken.S:
             return self._symmetric.encrypt_and_hash(self._static.public)
-        if token is PatternToken.PSK:
+        if token is NoisePatternToken.PSK:
             self._symmetric.mix_key_and_hash(self._psks[self.psk_index])
         else:
             self._symmetric.mix_key(self._diffie_hellman(token))
         return b""
 
-    def _read_token(self, token: PatternToken, rest: bytes) -> bytes:
+    def _read_token(self, token: NoisePatternToken, rest: bytes) -> bytes:
         """Process one token of the Noise pattern, and return the unread rest of the message."""
-        if token is PatternToken.E:
+        if token is NoisePatternToken.E:
             self._remote_ephemeral, rest = _split_prefix(rest, DH_BYTES)
             self._mix_ephemeral(self._remote_ephemeral)
-        elif token is PatternToken.S:
+        elif token is NoisePatternToken.S:
             sealed, rest = _split_prefix(rest, DH_BYTES + (TAG_BYTES if self._symmetric.has_key else 0))
             self.remote_static = self._symmetric.decrypt_and_hash(sealed)
-        elif token is not PatternToken.PSK:
+        elif token is not NoisePatternToken.PSK:
             self._symmetric.mix_key(self._diffie_hellman(token))
         return rest
 
@@ -162,7 +162,7 @@ class HandshakeState:
             return payload
         raise PskMismatchError("the message was encrypted with a different pre-shared key")
 
-    def _diffie_hellman(self, token: PatternToken) -> bytes:
+    def _diffie_hellman(self, token: NoisePatternToken) -> bytes:
         """Return the Diffie-Hellman secret for a Noise token such as `es`."""
         initiators = token.value[0]
         responders = token.value[1]

@@ -24,7 +24,7 @@ HASH_BYTES = 32
 """The output size of both hash functions."""
 
 
-class PatternToken(enum.Enum):
+class NoisePatternToken(enum.Enum):
     """One step of a handshake message."""
 
     E = "e"
@@ -42,11 +42,11 @@ class HandshakePattern:
 
     name: str
     knows_responder_key: bool
-    messages: tuple[tuple[PatternToken, ...], ...]
+    messages: tuple[tuple[NoisePatternToken, ...], ...]
 
     def __post_init__(self) -> None:
         for tokens in self.messages:
-            assert PatternToken.PSK not in tokens[:-1], "psk must be the last token of its message"
+            assert NoisePatternToken.PSK not in tokens[:-1], "psk must be the last token of its message"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class NoiseProtocol:
         return f"Noise_{self.pattern.name}_25519_{self.cipher.name}_{self.hash.name}".encode()
 
 
-_E, _S, _EE, _ES, _SE, _SS, _PSK = PatternToken
+_E, _S, _EE, _ES, _SE, _SS, _PSK = NoisePatternToken
 
 XXPSK3 = HandshakePattern("XXpsk3", knows_responder_key=False, messages=((_E,), (_E, _EE, _S, _ES), (_S, _SE, _PSK)))
 IKPSK2 = HandshakePattern("IKpsk2", knows_responder_key=True, messages=((_E, _ES, _S, _SS), (_E, _EE, _SE, _PSK)))

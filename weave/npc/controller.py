@@ -24,7 +24,7 @@ from weave.logs import RateLimit, fields
 from weave.nft.runner import passes_dry_run
 from weave.npc.denials import DenialLog, DeniedAttempt
 from weave.npc.domains.addresses import ResolvedAddresses
-from weave.npc.domains.journal import AddressJournal
+from weave.npc.domains.journal import LearnedAddressJournal
 from weave.npc.domains.learner import DomainLearner
 from weave.npc.endpoints import EndpointStore, RouterEndpoint, subnets_of
 from weave.npc.http.denial_log import DeniedRequest
@@ -37,8 +37,8 @@ from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
 from weave.npc.policy.fail_closed import FailClosedRewriter
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.model import Protocol
-from weave.npc.policy.unknown_labels import UnknownLabelGuard
-from weave.npc.router_watch import RouterWatch
+from weave.npc.policy.unknown_labels import UnknownLabelDenyRules
+from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_nflog_probe, strip_log_rules
@@ -80,7 +80,7 @@ class PolicyController:
     node_name: str = ""
     http_directory: Path = HTTP_DIRECTORY
     """The directory for the HTTP proxy's configuration and sockets."""
-    http_proxy: str = "own"
+    http_proxy_mode: str = "own"
     """Where the HTTP proxy runs: the value of `--http-proxy`."""
     domains_file: Path = DOMAINS_FILE
     """The journal of the IPs that were learned for domain names."""
@@ -90,23 +90,23 @@ class PolicyController:
     timings: ReconcileDurations = field(default_factory=ReconcileDurations)
     denied_packet_counts: dict[tuple[str, str], int] = field(default_factory=dict)
     """The number of logged denied packets, by protocol and destination port."""
-    denied_request_count: int = 0
+    denied_http_request_count: int = 0
     """The number of HTTP requests that the proxy denied."""
     denials: DenialLog = field(default_factory=DenialLog)
     compiler_input: CompilerInput | None = None
     """The input of the last compilation."""
     logging_error: str = ""
-    first_enforcement: trio.Event = field(default_factory=trio.Event)
+    initial_policy_enforced: trio.Event = field(default_factory=trio.Event)
     """Set when policy is in force for the first time."""
     enforcer: Enforcer = field(init=False)
-    router_watch: RouterWatch = field(init=False)
+    router_watch: RouterEndpointWatcher = field(init=False)
     domain_learner: DomainLearner = field(init=False)
     http: HttpProxy = field(init=False)
     _can_log_denials: bool = True
     _has_restored_domain_ips: bool = False
     _compiler: Compiler = field(default_factory=Compiler)
     _fail_closed_rewriter: FailClosedRewriter = field(default_factory=FailClosedRewriter)
-    _unknown_label_guard: UnknownLabelGuard = field(default_factory=UnknownLabelGuard)
+    _unknown_label_guard: UnknownLabelDenyRules = field(default_factory=UnknownLabelDenyRules)
     _input_builder: CompilerInputBuilder = field(init=False)
     _reconciler: Reconciler = field(init=False)
     _policy_required_reporter: Reconciler = field(init=False)
@@ -127,24 +127,24 @@ class PolicyController:
             impact="after a boot, containers may start before policy is enforced",
         )
         self.enforcer = Enforcer(self.options, self.kernel)
-        self.router_watch = RouterWatch(self.router_socket, self.endpoint_store, self._trigger)
+        self.router_watch = RouterEndpointWatcher(self.router_socket, self.endpoint_store, self._trigger)
         addresses = ResolvedAddresses(self.domain_min_lifetime_s)
         self.domain_learner = DomainLearner(
             self.enforcer,
             self._trigger,
             self._wait_for_proxy_rules,
             addresses,
-            AddressJournal(self.domains_file, addresses),
+            LearnedAddressJournal(self.domains_file, addresses),
         )
         self.http = HttpProxy(
-            self.http_directory, self.options.bridge, self._trigger, self._log_denied_request, self.http_proxy
+            self.http_directory, self.options.bridge, self._trigger, self._log_denied_request, self.http_proxy_mode
         )
         self._input_builder = CompilerInputBuilder(self.pod_source)
 
     async def run(self) -> None:
         """Enforce policy; never returns."""
         prepare_bridge()
-        await self.http.adopt()
+        await self.http.adopt_running_proxy()
         self._can_log_denials = await passes_dry_run(render_nflog_probe())
         if not self._can_log_denials:
             self.logging_error = "this kernel lacks nft_log, so denied packets are counted but not logged"
@@ -176,7 +176,7 @@ class PolicyController:
         return not self.error
 
     @property
-    def domains_error(self) -> str:
+    def domain_rules_error(self) -> str:
         """Return the error that makes domain name rules fail closed; empty if there is no error or no such rule."""
         if self.enforcer.loaded_ruleset is None or not self.enforcer.loaded_ruleset.diverts_dns_replies:
             return ""
@@ -257,7 +257,7 @@ class PolicyController:
         self._error = ""
         self._update_enforced.set()
         self._update_enforced = trio.Event()
-        self.first_enforcement.set()
+        self.initial_policy_enforced.set()
         self._policy_required_reporter.trigger()
         if first:
             log.info(
@@ -291,9 +291,9 @@ class PolicyController:
         return replace(
             placed,
             cluster=replace(
-                self._unknown_label_guard.apply(placed.cluster),
+                self._unknown_label_guard.add_deny_rules(placed.cluster),
                 domains=self.domain_learner.addresses.addresses_by_pattern,
-                identity=self.endpoint_store.identity,
+                cluster_identity=self.endpoint_store.identity,
                 joined_endpoints=self.endpoint_store.joined_endpoints,
             ),
         )
@@ -337,7 +337,7 @@ class PolicyController:
         source = denied.source
         destination = denied.destination
         direction, policy = self.http.find_denying_policies(denied)
-        self.denied_request_count += 1
+        self.denied_http_request_count += 1
         self.denials.add(
             DeniedAttempt(source, destination, Protocol.TCP.value, denied.port, policy, direction, denied.request),
             denied.source_port,

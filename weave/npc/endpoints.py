@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, namespace_and_pod_name, pod_of, read_pod_labels
-from weave.npc.policy.model import ClusterIdentity, Key, Labels, RemoteClusterEndpoint
+from weave.npc.policy.model import ClusterIdentity, Labels, NamespacedName, RemoteClusterEndpoint
 
 HOST = "weave:expose"
 """The container id under which the router lists a host's own addresses."""
@@ -37,10 +37,10 @@ class RouterEndpoint:
     """The name of the interface in its container."""
 
     @property
-    def pod(self) -> Key | None:
+    def pod(self) -> NamespacedName | None:
         """Return the pod that owns the interface; None for a container outside Kubernetes."""
         pod = pod_of(self.labels)
-        return None if pod is None else Key(*pod)
+        return None if pod is None else NamespacedName(*pod)
 
     @property
     def is_host(self) -> bool:
@@ -48,9 +48,9 @@ class RouterEndpoint:
         return self.container == HOST
 
     @property
-    def key(self) -> Key:
+    def key(self) -> NamespacedName:
         """Return the namespace and name under which policies see this container. Other hosts may use the same name."""
-        return Key(*namespace_and_pod_name(self.labels, self.container))
+        return NamespacedName(*namespace_and_pod_name(self.labels, self.container))
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ def subnets_of(endpoints: Sequence[RouterEndpoint]) -> list[IPNetwork]:
     return [ip_network(text) for text in sorted({text for endpoint in endpoints for text in endpoint.subnets})]
 
 
-def read_hosts(value: object) -> MeshHosts:
+def parse_mesh_hosts(value: object) -> MeshHosts:
     """Parse the hosts in the response to `GET /endpoints`. Routers of earlier releases list no hosts."""
     try:
         assert isinstance(value, Mapping)

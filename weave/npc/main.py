@@ -47,13 +47,13 @@ ROUTER_POLL_S = 0.2
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Enforce policy on this host until stopped, then exit."""
-    process.run("weave-npc", partial(_start, sys.argv[1:] if argv is None else argv))
+    process.run_and_exit("weave-npc", partial(_start, sys.argv[1:] if argv is None else argv))
 
 
 def _start(arguments: Sequence[str]) -> None:
     settings = parse_options(arguments, os.environ)
     logs.configure(settings.log_level, settings.log_format)
-    if settings.http_proxy == "only":
+    if settings.http_proxy_mode == "only":
         exec_haproxy_launcher(http_directory(settings))
     tune_gc()
     trio.run(_run, settings, strict_exception_groups=True)
@@ -95,8 +95,8 @@ async def _run(settings: ControllerSettings) -> None:
             EnforcerOptions(bridge=settings.bridge, allows_multicast=settings.allows_multicast),
             settings.node_name or "",
             http_directory(settings),
-            settings.http_proxy,
-            domains_file(settings),
+            settings.http_proxy_mode,
+            learned_addresses_file(settings),
             settings.domain_min_lifetime_s,
         )
         async with trio.open_nursery() as nursery:
@@ -106,7 +106,7 @@ async def _run(settings: ControllerSettings) -> None:
                 await nursery.start(partial(serve_tcp, controller, *settings.metrics_address))
             nursery.start_soon(ping_watchdog)
             nursery.start_soon(controller.run)
-            await controller.first_enforcement.wait()
+            await controller.initial_policy_enforced.wait()
             notify(READY)
 
 
@@ -130,7 +130,7 @@ async def wipe(settings: ControllerSettings) -> None:
     await remove((STEERING, UNSTEERED, OWN))
     await delete_proxy_bridge_port()
     try:
-        domains_file(settings).unlink(missing_ok=True)
+        learned_addresses_file(settings).unlink(missing_ok=True)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
     if is_running(settings.socket):
@@ -142,7 +142,7 @@ async def wipe(settings: ControllerSettings) -> None:
         )
 
 
-def domains_file(settings: ControllerSettings) -> Path:
+def learned_addresses_file(settings: ControllerSettings) -> Path:
     """Return the file for the learned IPs of domain names, next to the controller's socket."""
     return settings.status_socket.with_suffix(".domains")
 
@@ -163,10 +163,10 @@ def make_policy_source(settings: ControllerSettings) -> tuple[PolicySource, PodS
     if settings.policy_dir is not None:
         return DirectorySource(settings.policy_dir), PodSource.CONTAINERS
     from weave.kube.config import discover_config  # slow to import, and only needed with Kubernetes
-    from weave.npc.source.kubernetes import KubernetesSource
+    from weave.npc.source.kubernetes import KubernetesPolicySource
 
     config = discover_config(os.environ, settings.kubeconfig)
-    return KubernetesSource(config, settings.node_name or os.uname().nodename), PodSource.KUBERNETES
+    return KubernetesPolicySource(config, settings.node_name or os.uname().nodename), PodSource.KUBERNETES
 
 
 def _stop_on_signal(scope: trio.CancelScope, number: signal.Signals) -> None:

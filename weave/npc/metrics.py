@@ -21,13 +21,13 @@ class _ControllerCollector(Collector):
     controller: PolicyController
     drop_counters: Mapping[str, int]
     """The kernel's drop counters, by name."""
-    requests: Mapping[tuple[str, str], int]
+    http_request_counts: Mapping[tuple[str, str], int]
     """The number of HTTP requests, by policy and verdict."""
 
     def collect(self) -> Iterator[Metric]:
         """Yield the policy controller's metrics as Prometheus metric families."""
         controller = self.controller
-        done = self.controller.enforcer.counts
+        done = self.controller.enforcer.update_counters
         blocked = CounterMetricFamily(
             "weavenpc_blocked_connections",
             "Denied packets that the kernel logged, at a bounded rate.",
@@ -37,12 +37,12 @@ class _ControllerCollector(Collector):
             blocked.add_metric(where, count)
         yield blocked
         yield CounterMetricFamily(
-            "weavenpc_refused_requests", "HTTP requests denied by policy.", value=controller.denied_request_count
+            "weavenpc_refused_requests", "HTTP requests denied by policy.", value=controller.denied_http_request_count
         )
         requests = CounterMetricFamily(
             "weavenpc_requests", "HTTP requests and TLS connections with HTTP rules.", labels=["policy", "verdict"]
         )
-        for labels, count in sorted(self.requests.items()):
+        for labels, count in sorted(self.http_request_counts.items()):
             requests.add_metric(labels, count)
         yield requests
         dropped = CounterMetricFamily(

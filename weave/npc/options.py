@@ -8,7 +8,7 @@ from pathlib import Path
 from weave.addresses import parse_address
 from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
 from weave.errors import LocalError
-from weave.nft.hooks import is_quotable
+from weave.nft.hooks import is_quotable_ifname
 
 DEFAULT_METRICS_ADDRESS = "127.0.0.1:6781"
 MAX_INTERFACE_CHARACTERS = 15
@@ -33,7 +33,7 @@ class ControllerSettings:
     bridge: str
     log_level: str
     log_format: str
-    http_proxy: str
+    http_proxy_mode: str
     """One of `PROXY_PLACES`."""
     domain_min_lifetime_s: int
     wipe: bool
@@ -101,7 +101,11 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
     level = str(args.log_level or environ.get("WEAVE_LOG_LEVEL") or "info").lower()
     if level not in LOG_LEVELS:
         raise LocalError(f"invalid log level {level!r}; use one of {', '.join(LOG_LEVELS)}")
-    if not 0 < len(args.bridge) <= MAX_INTERFACE_CHARACTERS or not is_quotable(args.bridge) or " " in args.bridge:
+    if (
+        not 0 < len(args.bridge) <= MAX_INTERFACE_CHARACTERS
+        or not is_quotable_ifname(args.bridge)
+        or " " in args.bridge
+    ):
         raise LocalError(f"--bridge {args.bridge!r} is not a valid interface name")
     return ControllerSettings(
         policy_dir=Path(args.policy_dir) if args.policy_dir else None,
@@ -114,7 +118,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
         bridge=args.bridge,
         log_level=level,
         log_format=args.log_format,
-        http_proxy=args.http_proxy,
+        http_proxy_mode=args.http_proxy,
         domain_min_lifetime_s=_parse_min_lifetime(
             args.domain_min_lifetime or environ.get("WEAVE_NPC_DOMAIN_MIN_LIFETIME") or "0"
         ),

@@ -29,13 +29,13 @@ from weave.labels import LABELS_UNKNOWN
 from weave.npc.endpoints import MeshHost, RouterEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.manifests import NAME_LABEL
-from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Key, Namespace, Node, Pod
+from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Namespace, NamespacedName, Node, Pod
 from weave.npc.ruleset.compiler import LocalPods
 
 NAMELESS = "nameless"
 DIGEST_CHARACTERS = 12
 """The length of the hash in a shortened name. Two names collide with a probability of 10^-14."""
-_Home = tuple[Key, str, str]
+_Home = tuple[NamespacedName, str, str]
 """A container's identity: (container name, router nickname, router peer name)."""
 
 
@@ -52,7 +52,7 @@ class CompilerInput:
 
     cluster: ClusterSnapshot
     local_pods: LocalPods
-    pending_pods: frozenset[Key] = frozenset()
+    unadmitted_pods: frozenset[NamespacedName] = frozenset()
     """The local pods that are not admitted yet, because the source has not reported them or their namespaces."""
 
 
@@ -64,14 +64,14 @@ class CompilerInputBuilder:
     """
 
     pod_source: PodSource
-    _pods: dict[Key, Pod] = field(default_factory=dict)
+    _pods: dict[NamespacedName, Pod] = field(default_factory=dict)
     _implied_namespaces: dict[str, Namespace] = field(default_factory=dict)
     """The namespaces that have no manifest."""
     _namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
     """A cached pair: the source's namespaces, and the same namespaces plus those that have no manifest."""
     _nodes_cache_key: tuple[object, ...] = ()
     _cached_nodes: tuple[Mapping[str, Node], str] = ({}, "")
-    """The cached result of `_merge_hosts` for `_nodes_cache_key`."""
+    """The cached result of `_merge_hosts_into_nodes` for `_nodes_cache_key`."""
 
     def build(
         self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()
@@ -82,7 +82,7 @@ class CompilerInputBuilder:
         )(cluster, endpoints)
         if (cluster.nodes, endpoints, hosts) != self._nodes_cache_key:
             self._nodes_cache_key = (cluster.nodes, endpoints, hosts)
-            self._cached_nodes = _merge_hosts(
+            self._cached_nodes = _merge_hosts_into_nodes(
                 cluster.nodes, _add_bridge_addresses(hosts, endpoints), self._cached_nodes[0]
             )
         nodes, own = self._cached_nodes
@@ -93,8 +93,8 @@ class CompilerInputBuilder:
     def _build_from_kubernetes_pods(
         self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]
     ) -> CompilerInput:
-        here: dict[Key, set[IPAddress]] = {}
-        secondary: dict[Key, set[IPAddress]] = {}
+        here: dict[NamespacedName, set[IPAddress]] = {}
+        secondary: dict[NamespacedName, set[IPAddress]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
             if LABELS_UNKNOWN in endpoint.labels and (cluster.policies or cluster.cluster_policies):
@@ -142,7 +142,7 @@ class CompilerInputBuilder:
         everything = replace(cluster, pods=made, namespaces=self._all_namespaces(cluster, made))
         return CompilerInput(everything, LocalPods(local, frozenset(others)))
 
-    def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[Key, Pod]) -> Mapping[str, Namespace]:
+    def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[NamespacedName, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
         missing = sorted({key.namespace for key in pods} - cluster.namespaces.keys())
         if self._namespaces[0] is not cluster.namespaces or missing != list(self._implied_namespaces):
@@ -152,7 +152,7 @@ class CompilerInputBuilder:
             self._namespaces = (cluster.namespaces, {**cluster.namespaces, **self._implied_namespaces})
         return self._namespaces[1]
 
-    def _intern_pod(self, key: Key, pod: Pod) -> Pod:
+    def _intern_pod(self, key: NamespacedName, pod: Pod) -> Pod:
         known = self._pods.get(key)
         return known if known is not None and known == pod else pod
 
@@ -176,7 +176,7 @@ def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[RouterE
     return [replace(host, addresses=host.addresses - used) for host in by_peer.values()]
 
 
-def _merge_hosts(
+def _merge_hosts_into_nodes(
     objects: Mapping[str, Node], hosts: Sequence[MeshHost], previous: Mapping[str, Node]
 ) -> tuple[Mapping[str, Node], str]:
     """Return all nodes and the local node's name. Unchanged `Node` objects are reused from `previous`."""
@@ -199,25 +199,29 @@ def _resolve_pod_addresses(pod: Pod, local_addresses: Set[IPAddress], endpoints:
     """Return the pod with its IPs on the local bridge, plus the IPs in its manifest that no other interface uses."""
     elsewhere = {*pod.addresses} - local_addresses
     if elsewhere:  # rare: the pod has moved, or got a new sandbox
-        key = Key(pod.namespace, pod.name)
+        key = NamespacedName(pod.namespace, pod.name)
         elsewhere -= {address for endpoint in endpoints if endpoint.pod != key for address in endpoint.addresses}
     return replace(pod, addresses=_sort_addresses(local_addresses | elsewhere))
 
 
-def _assign_unique_names(groups: Mapping[_Home, Sequence[RouterEndpoint]]) -> dict[Key, Sequence[RouterEndpoint]]:
+def _assign_unique_names(
+    groups: Mapping[_Home, Sequence[RouterEndpoint]],
+) -> dict[NamespacedName, Sequence[RouterEndpoint]]:
     """Return the endpoints of each container, keyed by a name that is unique across hosts.
 
     Containers on different hosts may have the same name (`ip netns add blue`). The local container then keeps the name
     `blue`, and the container on host h2 is called `blue@h2`.
     """
     homes = Counter(key for key, _, _ in groups)
-    named: dict[Key, Sequence[RouterEndpoint]] = {}
+    named: dict[NamespacedName, Sequence[RouterEndpoint]] = {}
     for (key, host, peer), group in groups.items():
         name = key.name or NAMELESS
         name = _valid_pod_name(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
-        while Key(key.namespace, name) in named:  # two hosts have the same nickname, or a container has such a name
+        while (
+            NamespacedName(key.namespace, name) in named
+        ):  # two hosts have the same nickname, or a container has such a name
             name = _valid_pod_name(f"{name}@{peer}")
-        named[Key(key.namespace, name)] = group
+        named[NamespacedName(key.namespace, name)] = group
     return named
 
 
@@ -233,7 +237,7 @@ def _valid_pod_name(name: str) -> str:
     return f"{name[: MAX_NAME_CHARACTERS - 1 - DIGEST_CHARACTERS]}-{digest}"
 
 
-def _container_to_pod(key: Key, group: Sequence[RouterEndpoint], manifest: Pod | None) -> Pod:
+def _container_to_pod(key: NamespacedName, group: Sequence[RouterEndpoint], manifest: Pod | None) -> Pod:
     labels = {name: value for endpoint in group for name, value in endpoint.labels.items()}
     if manifest is not None and SERVICE_ACCOUNT_LABEL in manifest.labels:
         labels[SERVICE_ACCOUNT_LABEL] = manifest.labels[SERVICE_ACCOUNT_LABEL]

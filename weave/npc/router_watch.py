@@ -19,9 +19,9 @@ from weave.logs import fields
 from weave.npc.endpoints import (
     EndpointStore,
     is_endpoint_list_complete,
+    parse_mesh_hosts,
     read_cluster_identity,
     read_endpoints,
-    read_hosts,
     read_joined_endpoints,
 )
 from weave.system.router_command import start_command
@@ -35,7 +35,7 @@ CHUNK = 1 << 18
 
 
 @dataclass(slots=True)
-class RouterWatch:
+class RouterEndpointWatcher:
     """Keeps an `EndpointStore` in sync with the router's list of interfaces on the weave network."""
 
     socket: Path
@@ -45,8 +45,8 @@ class RouterWatch:
     """The last error; empty while the router responds."""
     has_dns: bool = True
     """The router serves DNS, unless it was started with `--no-dns`."""
-    _generation: int | None = field(default=None)
-    _joined_generation: int | None = field(default=None)
+    _endpoints_generation: int | None = field(default=None)
+    _joined_endpoints_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
     _reported_policy_required: bool | None = field(default=None)
 
@@ -68,19 +68,19 @@ class RouterWatch:
     def _store_response(self, response: object) -> None:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
         generation, endpoints = read_endpoints(response)
-        hosts = read_hosts(response)
+        hosts = parse_mesh_hosts(response)
         identity = read_cluster_identity(response)
         joined_generation, joined = read_joined_endpoints(response)
         if self.error:
             self.error = ""
             self.endpoint_store.record_router_restart(trio.current_time())
             log.info("connected to the router; watching its container interfaces", extra=fields(count=len(endpoints)))
-        if joined_generation != self._joined_generation or self._generation is None:
-            self._joined_generation = joined_generation
+        if joined_generation != self._joined_endpoints_generation or self._endpoints_generation is None:
+            self._joined_endpoints_generation = joined_generation
             self.endpoint_store.joined_endpoints = joined or ()
             self.on_changed()
-        if generation != self._generation:
-            self._generation = generation
+        if generation != self._endpoints_generation:
+            self._endpoints_generation = generation
             self.endpoint_store.apply(endpoints)
             self.endpoint_store.hosts = hosts
             self.endpoint_store.identity = identity
@@ -88,7 +88,7 @@ class RouterWatch:
             self.on_changed()
 
     def _handle_disconnect(self, reason: str) -> None:
-        self._generation = None
+        self._endpoints_generation = None
         self._reported_policy_required = None
         if not self.error or not self.endpoint_store.is_synced:
             log.log(
@@ -99,9 +99,9 @@ class RouterWatch:
         self.error = reason
 
     async def _poll(self) -> object:
-        query = {} if self._generation is None else {"after": str(self._generation)}
-        if query and self._joined_generation is not None:  # older routers reject this parameter
-            query["joined_after"] = str(self._joined_generation)
+        query = {} if self._endpoints_generation is None else {"after": str(self._endpoints_generation)}
+        if query and self._joined_endpoints_generation is not None:  # older routers reject this parameter
+            query["joined_after"] = str(self._joined_endpoints_generation)
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             if self.error:  # it may have restarted with other options
                 response = await _request(self.socket, "GET", request_path("dns-address"))

@@ -46,7 +46,7 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.objects import MESH_ADDRESS
 from weave.npc.policy.workloads import SERVICE_NAME_LABEL
-from weave.npc.ruleset.interpreter import FirstPacket, trace
+from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.source.directory import DirectorySource
 
 log = logging.getLogger("weave.npc")
@@ -178,7 +178,7 @@ async def _read_drop_counters() -> Mapping[str, int]:
 def _get_status(controller: PolicyController, _: Request) -> object:
     rules = controller.enforcer.loaded_ruleset
     placed = controller.compiler_input
-    done = controller.enforcer.counts
+    done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
     return {
         "ready": controller.is_ready,
@@ -199,7 +199,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
         "cluster_policies": len(cluster.cluster_policies),
         "pods": len(cluster.pods),
         "local_pods": 0 if placed is None else len(placed.local_pods.pods),
-        "pending": [] if placed is None else sorted(map(str, placed.pending_pods)),
+        "pending": [] if placed is None else sorted(map(str, placed.unadmitted_pods)),
         "problems": [
             {"object": str(identity), "problem": problem}
             for identity, problem in (
@@ -223,7 +223,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
         "names": {
             "known": len(cluster.domains),
             "addresses": sum(map(len, cluster.domains.values())),
-            "trouble": controller.domains_error,
+            "trouble": controller.domain_rules_error,
         },
         "http": {
             "servers": 0
@@ -250,7 +250,7 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
 
 def _joined_clusters(cluster: ClusterSnapshot) -> Mapping[str, object]:
     """Return the local cluster's name and ranges, and other clusters' endpoints, formatted as in `GET /endpoints`."""
-    identity = cluster.identity
+    identity = cluster.cluster_identity
     if not identity.name:
         return {}
     return {
@@ -416,7 +416,7 @@ def _trace_loaded_rules(controller: PolicyController, request: Request) -> objec
         if rules is None:
             result[direction.value] = None
             continue
-        outcome = trace(rules, FirstPacket(source, destination, protocol, port), direction)
+        outcome = simulate_packet(rules, NewConnectionPacket(source, destination, protocol, port), direction)
         denial_reasons = [
             rules.denial_reasons[tag].policy_names for tag in outcome.denial_tags if tag in rules.denial_reasons
         ]
@@ -424,7 +424,7 @@ def _trace_loaded_rules(controller: PolicyController, request: Request) -> objec
             "here": str(end) in rules.admitted_addresses[end.version],
             "allowed": outcome.is_allowed,
             "chain": outcome.profile_chain,
-            "rule": outcome.comment,
+            "rule": outcome.deciding_rule_comment,
             "refused_by": denial_reasons,
         }
     return result

@@ -19,7 +19,7 @@ _EXPORT = re.compile(r"^export ((?:async )?function|const) (\w+)", re.MULTILINE)
 
 
 @lru_cache(maxsize=1)
-def build_document() -> tuple[str, str]:
+def build_html_and_csp() -> tuple[str, str]:
     """Return the HTML document, and the content security policy that allows only its own script and style."""
     script = bundle_es_modules({path.stem: path.read_text(encoding="utf-8") for path in sorted(STATIC.glob("*.js"))})
     style = (STATIC / "page.css").read_text(encoding="utf-8")

@@ -165,7 +165,7 @@ def _container_and_name_lists(
     domain, entries = ("", []) if dns is None else (dns["Domain"], dns["Entries"])
     names = {row["Address"]: row["Hostname"] for row in reversed(entries)}
     hosts = {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
-    network_of = _NetworkNames(networks).find_name
+    network_of = _NetworkNameResolver(networks).find_name
     return {
         "Containers": [
             {
@@ -204,7 +204,7 @@ def _container_row(interfaces: Sequence[EndpointReport], names: Mapping[str, str
     }
 
 
-class _NetworkNames:
+class _NetworkNameResolver:
     """Finds the network of a container interface."""
 
     def __init__(self, networks: Sequence[NetworkReport]) -> None:

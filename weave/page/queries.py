@@ -50,8 +50,14 @@ def query_routes(control: Control, access: AccessControl) -> Sequence[Route]:
         return {"Policies": await control.components.diagnosis.policies(address)}
 
     return [
-        Route("/ui/check", _PanelRoute("check the path", check, access, CHECKS_PER_MINUTE).respond, methods=["POST"]),
-        Route("/ui/policies", _PanelRoute("list the policies", policies, access, POLICY_QUERIES_PER_MINUTE).respond),
+        Route(
+            "/ui/check",
+            _DetailsPanelRoute("check the path", check, access, CHECKS_PER_MINUTE).respond,
+            methods=["POST"],
+        ),
+        Route(
+            "/ui/policies", _DetailsPanelRoute("list the policies", policies, access, POLICY_QUERIES_PER_MINUTE).respond
+        ),
     ]
 
 
@@ -66,7 +72,7 @@ def _require_container_ip(report: Report, address: str) -> str:
 
 
 @dataclass(slots=True)
-class _PanelRoute:
+class _DetailsPanelRoute:
     """One HTTP route of the web UI's details panel, with its access control, rate limit and deadline."""
 
     action: str

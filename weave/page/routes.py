@@ -17,7 +17,7 @@ from weave.api.control import Control
 from weave.api.server.connection import ENDED
 from weave.api.server.replies import error_response
 from weave.page.access import NOT_HERE, AccessControl
-from weave.page.document import build_document
+from weave.page.document import build_html_and_csp
 from weave.page.feed import PageSection, SectionData, build_page_sections
 from weave.page.queries import query_routes
 
@@ -41,7 +41,7 @@ def page_routes(control: Control, access: AccessControl) -> Sequence[Route]:
     async def page(_: Request) -> Response:
         if not access.is_local and not access.token:
             return error_response(403, "off", NOT_HERE)
-        html, policy = build_document()
+        html, policy = build_html_and_csp()
         return Response(
             html,
             media_type="text/html",

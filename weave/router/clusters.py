@@ -58,7 +58,7 @@ class JoinedClusters:
             routes = _build_cluster_routes(router)
             self.controller = _build_clusters_controller(router, routes, networks, self.endpoint_watch, services, pods)
             self.exports = _build_service_exports(router, self.controller, services)
-            self.base_components = [self.controller.base_component, *_build_local_name_components(router)]
+            self.base_components = [self.controller.inter_cluster_mesh_component, *_build_local_name_components(router)]
             self.route_components = [
                 Component(name="routes to joined clusters", prepare_container=routes.add_container_routes)
             ]
@@ -143,7 +143,7 @@ def _peers_without_link(router: Controllers) -> set[PeerName]:
     """Return the peers that have no link, or whose sleeve tunnel is not established after its start-up period."""
     answering = {name for name, status in router.sleeve.statuses.items() if status.established}
     links = router.link_manager.links
-    starting = router.link_manager.peers_with_new_links()
+    starting = router.link_manager.peers_with_recent_mode_change()
     return {
         link.peer
         for link in links
@@ -188,7 +188,7 @@ def _build_clusters_controller(
             imports=ImportTargets(
                 links.joined_table, router.record_store, router.multicast.entries_changed, endpoints_changed
             ),
-            find_overlapping_routes=router.datapath.routes_into,
+            find_overlapping_routes=router.datapath.overlapping_routes,
             peers_with_link_down=lambda: _peers_without_link(router),
             peers_with_live_tunnel=lambda: _peers_with_live_tunnel(router),
             joined_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet,
@@ -196,18 +196,16 @@ def _build_clusters_controller(
         ),
     )
     router.sleeve.on_change.subscribe(controller.tunnels_changed)
-    networks.on_changed.subscribe(lambda: controller.exporter.channel_changed(names.CHANNEL))
+    networks.on_changed.subscribe(lambda: controller.exporter.schedule_channel_export(names.CHANNEL))
     router.exposure.on_addresses.subscribe(lambda _addresses: routes.reconciler.trigger())
-    pods.watch_labels(partial(controller.exporter.channel_changed, endpoints.CHANNEL))
+    pods.watch_labels(partial(controller.exporter.schedule_channel_export, endpoints.CHANNEL))
     return controller
 
 
 def _build_clusterset_ips(router: Controllers) -> "ClusterSetIps":
     from weave.features.exports.addresses import ClusterSetIps
 
-    return ClusterSetIps(
-        router.mesh, router.me, router.disk, router.address_manager, router.announced_addresses_changed
-    )
+    return ClusterSetIps(router.mesh, router.me, router.disk, router.address_manager, router.remote_addresses_changed)
 
 
 def _build_service_exports(router: Controllers, clusters: "Clusters", services: Services) -> "Exports":

@@ -30,11 +30,11 @@ SWEEP_MARGIN_S = 1.0
 """The time for the components that publish their entries as soon as the sync ends."""
 
 
-def _components_before_mesh(router: RouterFeatures, host_lock: Component) -> list[Component]:
+def _base_components(router: RouterFeatures, host_lock: Component) -> list[Component]:
     """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
     components = [
         host_lock,
-        None if router.revocations is None else router.revocations.base_component,
+        None if router.revocations is None else router.revocations.admission_component,
         *router.clusters.base_components,
         Component(
             name="disk",
@@ -101,13 +101,13 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
 
 async def start_components(router: RouterFeatures, nursery: trio.Nursery, host_lock: Component) -> None:
     """Recover the stored state and start every component."""
-    base = _components_before_mesh(router, host_lock)
+    base = _base_components(router, host_lock)
     others = _mesh_dependent_components(router)
     for component in (*base, *others):
         router.registry.add(component)
     router.mesh.core.add_features(router.registry.capabilities())
     started_at = trio.current_time()
-    router.mesh.core.schedule_sweep(started_at + REPUBLISH_TIMEOUT_S)
+    router.mesh.core.schedule_stale_gossip_sweep(started_at + REPUBLISH_TIMEOUT_S)
     await _recover_components(base)
     await _start_tasks(nursery, base)
     router.start_mesh()
@@ -125,7 +125,7 @@ async def _schedule_stale_gossip_sweep(router: RouterFeatures, started_at: float
     with trio.move_on_at(started_at + REPUBLISH_TIMEOUT_S):
         await router.services.wait_until_ready()
         await router.vips.controller.wait_for_claims()
-        router.mesh.schedule_sweep(max(started_at + FLOOR_DELAY_S, trio.current_time() + SWEEP_MARGIN_S))
+        router.mesh.schedule_stale_entry_sweep(max(started_at + FLOOR_DELAY_S, trio.current_time() + SWEEP_MARGIN_S))
 
 
 async def _recover_components(components: Sequence[Component]) -> None:

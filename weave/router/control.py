@@ -13,13 +13,13 @@ import trio
 from weave.addresses import IPAddress, IPInterface, ip_interface
 from weave.api.clusters import JoinedClusterEndpointReport, LocalCluster
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses, Invitation
-from weave.api.errors import Conflict, NotFound, NotReady
+from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.invitations import TOKEN_BYTES, make_token
 from weave.router.features import RouterFeatures
-from weave.router.invitation import invitation
+from weave.router.invitation import build_invitation
 from weave.router.state import persist_peer_targets
 
 
@@ -84,7 +84,7 @@ class RouterControl:
         token = make_token(secrets.token_bytes(TOKEN_BYTES))
         mesh.join_settings.first_result()
         mesh.invitations.add_token(token, trio.current_time())
-        return invitation(self.components.settings, mesh.core.peers(), token)
+        return build_invitation(self.components.settings, mesh.core.peers(), token)
 
     async def takeover(self, peer: str) -> int:
         """Take over the address space of a dead peer, given by name or nickname; return the number of addresses."""
@@ -112,7 +112,7 @@ class RouterControl:
             raise Conflict(
                 f"{len(matches)} peers are called {peer}: {', '.join(matches)}; specify one of these peer names"
             )
-        return await ipam.takeover(matches[0])
+        return await ipam.take_over_ranges(matches[0])
 
     async def hand_over(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
@@ -199,7 +199,7 @@ class RouterControl:
         addresses = (address.ip for address in self.components.datapath.bridge_addresses())
         address = next(addresses, None) if bridge is None else bridge.ip
         if address is None:
-            raise NotReady(
+            raise RouterNotReady(
                 "the bridge has no address, and this router allocates none (--ipalloc-range none); "
                 "assign one with `weave expose ADDRESS`"
             )
@@ -207,5 +207,5 @@ class RouterControl:
 
     async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove all DNS records that match every given argument."""
-        await self.components.containers.forget_names(container, fqdn, address)
+        await self.components.containers.remove_stored_dns_names(container, fqdn, address)
         await self.components.name_registrar.remove(container, fqdn, address)

@@ -19,14 +19,14 @@ from weave.config.settings import Settings
 from weave.controllers.change_counter import ChangeCounter
 from weave.controllers.cni import spool
 from weave.controllers.cni.ipam import IpamPlugin
-from weave.controllers.cni.net import NetPlugin
-from weave.controllers.cni.readiness import CniReadiness
+from weave.controllers.cni.net import WeaveNetPlugin
+from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.cni.server import CniPlugin
-from weave.controllers.cni.spool import DelSpool
+from weave.controllers.cni.spool import CniDelSpool
 from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers import endpoints
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.admission import PolicyGate
+from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.leases import IpamLeases
@@ -50,16 +50,16 @@ from weave.controllers.links.underlay import LinkCapabilities
 from weave.controllers.names.name_servers import ANSWERS_NAMES, DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.rpc import CAPTURE
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.ipam import Allocators
-from weave.ipam.bootstrap.modes import Rejoin
+from weave.ipam.bootstrap.modes import RejoinMode
 from weave.mesh.core import MeshCore
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.effects import (
-    CloneSeen,
+    CloneStateChanged,
     IncarnationBumped,
     LocalEvent,
     ResumedFromSuspend,
@@ -71,7 +71,7 @@ from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.limits import MAX_ADDRESSES
 from weave.mesh.peers import LocalPeer, MeshConfig
-from weave.mesh.service import MeshService, ServiceConfig
+from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.names import PeerName
 from weave.net import (
     Datapath,
@@ -85,7 +85,7 @@ from weave.net import (
     sleeve_psk,
 )
 from weave.nft.admission import has_policy_rules
-from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, decoders
+from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, gossip_decoders_by_channel
 from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRowCache
 from weave.router.state import LocalPeerState, incarnation_row
@@ -136,8 +136,8 @@ def mesh_core(
     """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
     config = MeshConfig(
-        retention=RETENTION,
-        decoders=decoders(public.name),
+        retention_by_channel=RETENTION,
+        decoders=gossip_decoders_by_channel(public.name),
         discovery=not settings.no_discovery,
         conn_limit=settings.conn_limit,
         default_port=settings.port,
@@ -228,7 +228,7 @@ class Controllers:
         self.mesh = MeshService(
             state.identity,
             build_core(),
-            ServiceConfig(
+            MeshServiceConfig(
                 listen=settings.host,
                 port=settings.port,
                 psks=psks,
@@ -243,9 +243,11 @@ class Controllers:
         )
         self.linked = MultiClusterMeshView(self.mesh)
         self.expects_peers = (
-            bool(self.targets) or self.mesh.core.has_stored_peers() or isinstance(settings.ipalloc_init, Rejoin)
+            bool(self.targets) or self.mesh.core.has_stored_peers() or isinstance(settings.ipalloc_init, RejoinMode)
         )
-        self.synced = InitialSync(self.me, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_syncing)
+        self.synced = InitialGossipSync(
+            self.me, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_syncing
+        )
 
     def _build_ipam(self, state: LocalPeerState) -> None:
         settings = self.settings
@@ -318,14 +320,14 @@ class Controllers:
         if self.record_store is not None:
             self.record_store.is_syncing.subscribe(lambda: not self.synced.is_set())
             # Without its state, a host of a joined cluster would resolve local names to other clusters.
-            is_outdated = state.is_copied or (state.is_new and settings.cluster is not None)
+            is_outdated = state.is_copied or (state.is_first_start and settings.cluster is not None)
             self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_set())
 
     def _build_containers(self, state: LocalPeerState) -> None:
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
-        self.announced = GossipedAddressTracker(self.announced_addresses_changed)
+        self.announced = GossipedAddressTracker(self.remote_addresses_changed)
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
@@ -345,7 +347,7 @@ class Controllers:
             address_manager=self.address_manager,
             name_registrar=self.name_registrar,
             endpoint_publisher=self.endpoint_publisher,
-            admission=PolicyGate(datapath),
+            admission=PolicyReadinessGate(datapath),
             remote_endpoints=remote_endpoints,
             copies=ChecksummedFileStore(settings.socket),
             is_restored=state.is_copied,
@@ -354,7 +356,7 @@ class Controllers:
         self.range_watch = RouteOverlapMonitor(
             datapath, settings.ipalloc_range, self.address_manager.allocated_addresses
         )
-        self.spool = DelSpool(settings.socket.parent / spool.DIRECTORY)
+        self.spool = CniDelSpool(settings.socket.parent / spool.DIRECTORY)
         self._masquerade_exemptions = Reconciler(
             "masquerade",
             partial(datapath.set_preserve_client_ips, wanted=settings.no_masq_local),
@@ -376,7 +378,7 @@ class Controllers:
         from weave.controllers.links.direct import DirectRoutingController
 
         return DirectRoutingController(
-            settings.direct_subnets, settings.ipalloc_range, self.datapath.direct_links(settings.ipalloc_range)
+            settings.direct_subnets, settings.ipalloc_range, self.datapath.create_direct_links(settings.ipalloc_range)
         )
 
     def _cni_settings(self) -> CniSettings:
@@ -388,8 +390,8 @@ class Controllers:
             domain="" if settings.no_dns else settings.dns_domain,
         )
 
-    def _build_cni_readiness(self) -> CniReadiness:
-        return CniReadiness(
+    def _build_cni_readiness(self) -> CniAddPreconditions:
+        return CniAddPreconditions(
             self.address_manager,
             lambda: self.link_manager.failure,
             lambda: not self.settings.expect_npc or has_policy_rules(),
@@ -399,7 +401,7 @@ class Controllers:
         settings, host = self.settings, self._cni_settings()
         readiness = self._build_cni_readiness()
         return {
-            "weave-net": NetPlugin(
+            "weave-net": WeaveNetPlugin(
                 host=host,
                 datapath=self.datapath,
                 address_manager=self.address_manager,
@@ -433,7 +435,7 @@ class Controllers:
         return Component(
             name="addresses",
             tasks=(self.ipam.run,),
-            message_handlers={IPAM_KIND: self.ipam.message},
+            message_handlers={IPAM_KIND: self.ipam.handle_unicast},
             channel_handlers={IPAM_CHANNEL: self._ipam_ring_changed},
             peers_changed=self._update_ipam_peers,
             refusal_counts=self.ipam.refused,
@@ -445,7 +447,7 @@ class Controllers:
         if self.secure is None:
             return None
         return Component(
-            name="encrypted links", message_handlers={KEYS_KIND: self.secure.message}, tasks=(self.secure.run,)
+            name="encrypted links", message_handlers={KEYS_KIND: self.secure.handle_message}, tasks=(self.secure.run,)
         )
 
     @property
@@ -528,11 +530,11 @@ class Controllers:
 
     def _ipam_ring_changed(self, changes: Sequence[ChannelChange]) -> None:
         if self.ipam is not None:
-            self.ipam.entries_changed([(change.owner, change.key, change.value) for change in changes])
+            self.ipam.gossip_entries_changed([(change.owner, change.key, change.value) for change in changes])
 
     def _update_ipam_peers(self, reachable: frozenset[PeerName]) -> None:
         if self.ipam is not None:
-            self.ipam.targets_changed(
+            self.ipam.configured_peers_changed(
                 frozenset(
                     target.peer
                     for target in self.mesh.core.targets()
@@ -554,16 +556,16 @@ class Controllers:
             return
         match event:
             case UnknownSelfOriginatedEntries(channel, changes):
-                self.ipam.outdated(announced_addresses(changes) if channel == endpoints.CHANNEL else [])
+                self.ipam.mark_state_outdated(announced_addresses(changes) if channel == endpoints.CHANNEL else [])
             case ResumedFromSuspend():
                 self.ipam.resync()
-            case CloneSeen(is_alive):
-                self.ipam.clone_seen(is_alive)
+            case CloneStateChanged(is_alive):
+                self.ipam.set_clone_running(is_alive)
 
-    def announced_addresses_changed(self, announced: Announced) -> None:
+    def remote_addresses_changed(self, announced: Announced) -> None:
         """Notify the allocator of the addresses that other hosts use."""
         if self.ipam is not None:
-            self.ipam.others_use(announced)
+            self.ipam.set_remotely_used_addresses(announced)
 
     def _send_key_exchange(self, peer: PeerName, payload: bytes) -> None:
         self.linked.send(peer, KEYS_KIND, payload)

@@ -27,26 +27,26 @@ from weave.features.egress.controller import EGRESS_CONTAINER, Egress
 from weave.features.flow_cache.controller import FlowCache
 from weave.features.flows.collector import FlowCollector, flow_snapshot_path
 from weave.features.flows.controller import FlowController
-from weave.features.flows.endpoints import EndpointNames
+from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history_file import HistoryFile, history_path
 from weave.features.hosts.controller import HostAddressController
-from weave.features.networks.controller import SecondaryInterfaces
-from weave.features.networks.pod_plugin import PodPlugin
+from weave.features.networks.controller import SecondaryInterfaceController
+from weave.features.networks.pod_plugin import PodCniPlugin
 from weave.features.networks.pods import PodInterfaces
 from weave.features.podman.controller import PodmanController
 from weave.features.podman.plugin import NetavarkPlugin
 from weave.features.podman.ports import PublishedPorts
-from weave.features.policy_guard.controller import PolicyGuard
-from weave.features.policy_rollback.controller import PolicyChanges, journal_file
+from weave.features.policy_guard.controller import PolicyFailClosedGuard
+from weave.features.policy_rollback.controller import PolicyRollbackController, journal_file
 from weave.features.services.controller import Services
-from weave.features.vip.feature import Vips
+from weave.features.vip.feature import VipFeature
 from weave.mesh.invitations import JOIN_PREVIEW
 from weave.names import PeerName
 from weave.net import Datapath, VxlanProber, use_gateways
 from weave.net.containers.secondary_links import SecondaryLinks
 from weave.router.clusters import JoinedClusters, remote_cluster_container_ips
 from weave.router.controllers import Controllers
-from weave.router.invitation import join_preview, join_settings
+from weave.router.invitation import build_join_settings, public_join_settings
 from weave.router.report_rows import DnsRecordRowCache
 from weave.router.state import LocalPeerState
 from weave.router.status_report import status_report
@@ -78,7 +78,7 @@ class RouterFeatures(Controllers):
         self._build_clusters(state)
         self._build_runtime_integrations()
         self._build_monitoring()
-        self._build_policy()
+        self._build_policy_features()
         self.revocations = self._build_revocations()
         self._name_rows = DnsRecordRowCache()
         self.ready = False
@@ -112,7 +112,7 @@ class RouterFeatures(Controllers):
     def _build_services(self, state: LocalPeerState) -> None:
         settings = self.settings
         datapath = self.datapath
-        self.vips = Vips(
+        self.vips = VipFeature(
             settings,
             self.mesh,
             self.me,
@@ -133,7 +133,7 @@ class RouterFeatures(Controllers):
             datapath=datapath,
             ipam=self.ipam,
             address_manager=self.address_manager,
-            reserve=self.announced_addresses_changed,
+            reserve=self.remote_addresses_changed,
             name_registrar=self.name_registrar,
             exposure=self.exposure,
             containers=self.containers,
@@ -166,10 +166,10 @@ class RouterFeatures(Controllers):
     def _build_runtime_integrations(self) -> None:
         settings = self.settings
         plugins = self._build_cni_plugins()
-        self.secondary_interfaces = SecondaryInterfaces(
+        self.secondary_interfaces = SecondaryInterfaceController(
             self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(), settings.plugin_mount_namespace
         )
-        pod_plugin = PodPlugin(plugins["weave-net"], self.secondary_interfaces, self.pods)
+        pod_plugin = PodCniPlugin(plugins["weave-net"], self.secondary_interfaces, self.pods)
         self.ports = PublishedPorts(self.disk, self.endpoint_publisher, self.datapath, settings)
         self.podman = PodmanController(self.networks, self.containers, self.exposure)
         netavark = NetavarkPlugin(
@@ -198,10 +198,10 @@ class RouterFeatures(Controllers):
             self.services.reports,
         )
 
-    def _build_policy(self) -> None:
+    def _build_policy_features(self) -> None:
         settings = self.settings
-        self.policy_guard = PolicyGuard(settings.database)
-        self.policy_changes = PolicyChanges(journal_file(settings.database))
+        self.policy_guard = PolicyFailClosedGuard(settings.database)
+        self.policy_changes = PolicyRollbackController(journal_file(settings.database))
         self.hosts = HostAddressController(
             self.mesh,
             self.me,
@@ -228,13 +228,13 @@ class RouterFeatures(Controllers):
 
     def _encode_join_preview(self) -> dict[str, bytes] | None:
         is_inviting = self.mesh.invitations.valid_psks(trio.current_time())
-        return {JOIN_PREVIEW: join_preview(self.settings).encode()} if is_inviting else None
+        return {JOIN_PREVIEW: public_join_settings(self.settings).encode()} if is_inviting else None
 
     def _encode_join_settings(self) -> bytes:
         passwords = () if self.revocations is None else self.revocations.passwords
-        return join_settings(replace(self.settings, passwords=passwords), self.mesh.core.peers()).encode()
+        return build_join_settings(replace(self.settings, passwords=passwords), self.mesh.core.peers()).encode()
 
-    def prepare_stop(self, *, is_restart: bool) -> None:
+    def choose_vips_and_routes_to_keep(self, *, is_restart: bool) -> None:
         """Choose the DNS names, VIPs and BGP routes that stay with this host while no router runs.
 
         Keep no VIP or route if a link uses a sleeve (the userspace tunnel) that stops with the router's pod, because
@@ -247,10 +247,10 @@ class RouterFeatures(Controllers):
             return
         self.vips.prepare_stop(is_restart=is_restart)
         if is_restart and self.bgp is not None:
-            self.bgp.keep_at_shutdown()
+            self.bgp.keep_routes_at_shutdown()
 
     def _build_bgp_speaker(self) -> "BgpSpeaker":
-        from weave.features.bgp.anycast import Anycast  # imported late: few hosts use BGP
+        from weave.features.bgp.anycast import AnycastAddressTracker  # imported late: few hosts use BGP
         from weave.features.bgp.controller import BgpSpeaker
         from weave.features.bgp.sources import RouteSources
 
@@ -259,11 +259,11 @@ class RouterFeatures(Controllers):
             self.settings.bgp_peers,
             self.settings.bgp_asn,
             self.me,
-            routes=sources.routes,
+            routes=sources.prefixes_to_advertise,
             host_addresses=self.datapath.addresses_by_stability,
             rng=SystemRandom(),
             ready=sources.wait_until_ready,
-            anycast=Anycast(self.mesh, self.me, self.vips.controller.handover.exchange_entries),
+            anycast=AnycastAddressTracker(self.mesh, self.me, self.vips.controller.handover.exchange_conntrack_entries),
         )
 
     def _build_revocations(self) -> "Revocations | None":
@@ -333,11 +333,11 @@ class RouterFeatures(Controllers):
     async def _current_flows(self, query: FlowQuery) -> Sequence[FlowReport]:
         return (await self.flows.report(query))["Flows"]
 
-    def _build_endpoint_names(self) -> EndpointNames:
+    def _build_endpoint_names(self) -> EndpointNameResolver:
         ranges, domain = self.settings.ipalloc_range, self.settings.dns_domain
         if (records := self.record_store) is None:
-            return EndpointNames(ranges, domain, None)
-        names = EndpointNames(
+            return EndpointNameResolver(ranges, domain, None)
+        names = EndpointNameResolver(
             ranges, domain, records.names, lambda address: records.joined.reverse_lookup(reverse_name_of(address))
         )
         records.on_named.subscribe(names.invalidate_names)

@@ -20,7 +20,7 @@ from weave.config.settings import Settings
 from weave.controllers.containers.range_watch import is_inside_range
 from weave.errors import LocalError
 from weave.ipam import Consensus
-from weave.ipam.bootstrap.modes import Rejoin
+from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.encoding.rows import table_names
 from weave.mesh.dialing.dial_address import normalize_address, split_address
 from weave.net import ForeignRoute
@@ -32,7 +32,7 @@ Found = Mapping[str, frozenset[IPAddress]]
 """The addresses of each named peer."""
 
 
-async def prepare(
+async def prepare_first_start(
     settings: Settings,
     store: Store,
     local_addresses: Mapping[IPAddress, str],
@@ -56,7 +56,7 @@ async def prepare(
     check_no_host_ip_in_range(settings.ipalloc_range, local_addresses, resolved)
     settings = set_consensus_host_count(settings, local_addresses, resolved)
     if lost_state_evidence and settings.is_default_ipalloc_init and settings.ipalloc_init == Consensus(1):
-        return replace(settings, ipalloc_init=Rejoin(lost_state_evidence))
+        return replace(settings, ipalloc_init=RejoinMode(lost_state_evidence))
     return settings
 
 

@@ -18,7 +18,7 @@ IPAM_CHANNEL = "ipam"
 RETENTION: Mapping[str, RetentionRule] = {IPAM_CHANNEL: peers_to_retain}
 
 
-def decoders(local_peer: PeerName) -> Mapping[str, Decoder]:
+def gossip_decoders_by_channel(local_peer: PeerName) -> Mapping[str, Decoder]:
     """Return, by channel, the decoders with which other peers read the entries of this peer."""
     return {
         endpoints.CHANNEL: partial(endpoints.decode_endpoint, local_peer),

@@ -12,7 +12,7 @@ from weave.mesh.views import PeerView
 _PREVIEWED_OPTIONS = ("--ipalloc-range", "--cluster-name", "--network-range", "--vxlan-port")
 
 
-def invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Invitation:
+def build_invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Invitation:
     """Return an invitation that contains the token and this host's address, for the new host to connect to."""
     own = next((_peer_address(peer) for peer in peers if peer.is_self and peer.addresses), settings.nickname)
     return Invitation(
@@ -24,23 +24,23 @@ def invitation(settings: Settings, peers: Iterable[PeerView], token: str) -> Inv
     )
 
 
-def join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSettings:
+def build_join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSettings:
     """Return the settings that an invited host needs to join: the password, other peers and shared options."""
     addresses = [_peer_address(peer) for peer in peers if peer.reachable and not peer.is_self and peer.addresses]
     return JoinSettings(
         password=settings.passwords[0] if settings.passwords else "",
         peers=tuple(addresses),
-        options=shared_options(settings),
+        options=network_wide_options(settings),
     )
 
 
-def join_preview(settings: Settings) -> JoinSettings:
+def public_join_settings(settings: Settings) -> JoinSettings:
     """Return the options that a joining host validates first. Clients without a password or token can read them."""
-    options = shared_options(settings)
+    options = network_wide_options(settings)
     return JoinSettings("", (), {name: options[name] for name in _PREVIEWED_OPTIONS if name in options})
 
 
-def shared_options(settings: Settings) -> dict[str, str]:
+def network_wide_options(settings: Settings) -> dict[str, str]:
     """Return the network-wide options that differ from their defaults."""
     ranges, subnets = (
         ",".join(map(str, networks)) for networks in (settings.ipalloc_range, settings.ipalloc_default_subnet)

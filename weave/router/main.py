@@ -42,7 +42,7 @@ state file is crash-safe. The deadline is shorter than `TimeoutStopSec` of the s
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Run a router with these arguments until it is stopped. This function never returns."""
-    process.run("weave router", partial(_start, sys.argv[1:] if argv is None else argv), _describe_failure)
+    process.run_and_exit("weave router", partial(_start, sys.argv[1:] if argv is None else argv), _describe_failure)
 
 
 def _describe_failure(error: WeaveError) -> str:
@@ -77,23 +77,23 @@ async def _run(settings: Settings, check_options: Callable[[], object]) -> bool:
     """Run the router until it stops; return whether it must start again."""
     check_platform()
     with process.defer_gc():
-        from weave.router.router import Router, check_root
+        from weave.router.router import Router, require_root_user
 
-    check_root(os.geteuid())
+    require_root_user(os.geteuid())
     check_sqlite(sqlite3.sqlite_version_info)
     router = Router(settings, check_options)
     if settings.wipe:
         await router.wipe()
         return False
     async with trio.open_nursery() as nursery:
-        await nursery.start(process.stop_at_signal, partial(_stop, router))
+        await nursery.start(process.stop_at_signal, partial(_stop_on_signal, router))
         nursery.start_soon(ping_watchdog)
         await router.run()
         nursery.cancel_scope.cancel()
     return router.needs_restart
 
 
-def _stop(router: "Router", number: signal.Signals) -> None:
+def _stop_on_signal(router: "Router", number: signal.Signals) -> None:
     log.info("stopping", extra=logs.fields(signal=number.name))
     faulthandler.dump_traceback_later(SHUTDOWN_DEADLINE_S, exit=True)
     router.stop(may_restart=number == signal.SIGTERM)

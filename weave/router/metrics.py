@@ -39,11 +39,15 @@ def mesh_metrics(mesh: MeshService) -> Iterator[Sample]:
 
 
 def _gossip_metrics(mesh: MeshService) -> Iterator[Sample]:
-    for view in mesh.core.counters():
+    for view in mesh.core.channel_counters():
         labels = (("channel", view.channel),)
-        yield Sample("weave_gossip_entries", "Entries in a gossip channel.", SampleKind.GAUGE, view.entries, labels)
+        yield Sample("weave_gossip_entries", "Entries in a gossip channel.", SampleKind.GAUGE, view.entry_count, labels)
         yield Sample(
-            "weave_gossip_merges_total", "New entries that were merged.", SampleKind.COUNTER, view.merges, labels
+            "weave_gossip_merges_total",
+            "New entries that were merged.",
+            SampleKind.COUNTER,
+            view.merged_entry_count,
+            labels,
         )
         yield Sample(
             "weave_gossip_sent_bytes_total", "Bytes of gossip sent.", SampleKind.COUNTER, view.sent_bytes, labels

@@ -35,7 +35,7 @@ from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
 from weave.dns import DnsServer, RecordStore
 from weave.ipam.views import IpamView
-from weave.mesh.dialing.attempts import TargetView
+from weave.mesh.dialing.attempts import DialTargetView
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.service import MeshService
 from weave.mesh.views import ConnectionView
@@ -77,7 +77,7 @@ def router_report(
         "ConnLimit": settings.conn_limit,
         "MetricsAddress": "" if settings.metrics_addr is None else join_host_port(*settings.metrics_addr),
         "Connections": _connection_rows(settings, mesh, link_manager, mtu, now),
-        "ClusterConnections": cluster_connections(settings, mesh, link_manager.reported_links(), mtu, now),
+        "ClusterConnections": inter_cluster_connection_rows(settings, mesh, link_manager.reported_links(), mtu, now),
         "Peers": _peer_rows(mesh),
         "SecondsUnreachable": {
             peer: round(now - unreachable_since) for peer, unreachable_since in core.unreachable_since().items()
@@ -120,7 +120,7 @@ def _connection_rows(
     return rows
 
 
-def cluster_connections(
+def inter_cluster_connection_rows(
     settings: Settings, mesh: MeshService, links: Iterable[LinkDecision], mtu: int, now: float
 ) -> list[ConnectionReport]:
     """Return the rows for open connections to other clusters, and for unconnected `--cluster-peer` addresses."""
@@ -161,7 +161,7 @@ def _open_connection_row(
     }
 
 
-def _dial_target_row(target: TargetView, now: float) -> ConnectionReport:
+def _dial_target_row(target: DialTargetView, now: float) -> ConnectionReport:
     row: ConnectionReport = {
         "Address": target.address,
         "Outbound": True,
@@ -245,7 +245,9 @@ def _link_row(
     elif status is not None and status.address is not None:
         address = join_host_port(*status.address)
     reason = link.reason
-    conditions = [*link.codes, LinkCode.RELAYED] if status is not None and status.helper else [*link.codes]
+    conditions = (
+        [*link.reason_codes, LinkCode.RELAYED] if status is not None and status.helper else [*link.reason_codes]
+    )
     if link.mode == MODE_SLEEVE and is_starting and (status is None or status.rtt_s is None):
         reason = f"{SLEEVE_STARTS}; {reason}"
         conditions.append(LinkCode.SLEEVE_STARTING)
@@ -311,13 +313,13 @@ def dns_report(
 ) -> DnsReport:
     """Return the DNS section of the status report."""
     shared = settings.dns_addresses
-    bound = sorted(server.bound.items(), key=lambda entry: (entry[0] in shared, entry[0].version, entry[0]))
+    bound = sorted(server.bound_addresses.items(), key=lambda entry: (entry[0] in shared, entry[0].version, entry[0]))
     places = [join_host_port(str(address), port) for address, port in bound]
     return {
         "Domain": record_store.domain,
         "Upstream": list(server.upstreams),
         "Address": places[0] if places else "",
-        "SharedAddresses": [str(address) for address in shared if address in server.bound],
+        "SharedAddresses": [str(address) for address in shared if address in server.bound_addresses],
         "ClusterDomain": settings.dns_cluster_domain,
         "Services": 0 if record_store.cluster is None else record_store.cluster.service_count,
         "TTL": settings.dns_ttl,

@@ -16,7 +16,7 @@ MAX_BYTES = 4 * STEP_BYTES
 def release_disk_reserve(database: Path) -> None:
     """Release part of the reserved disk space, so that the router can write during start-up."""
     try:
-        with _placeholder_path(database).open("r+b") as file:
+        with _reserve_file_path(database).open("r+b") as file:
             file.truncate(max(0, os.fstat(file.fileno()).st_size - STEP_BYTES))
     except OSError:  # it is the first start, or the disk is read-only, which the store reports
         return
@@ -25,11 +25,11 @@ def release_disk_reserve(database: Path) -> None:
 def allocate_disk_reserve(database: Path) -> None:
     """Grow the placeholder file, which reserves disk space for the state file, to `MAX_BYTES` if the disk has room."""
     try:
-        with _placeholder_path(database).open("ab") as file:
+        with _reserve_file_path(database).open("ab") as file:
             os.posix_fallocate(file.fileno(), 0, MAX_BYTES)
     except OSError:  # a full disk is reported when the router has something to store
         return
 
 
-def _placeholder_path(database: Path) -> Path:
+def _reserve_file_path(database: Path) -> Path:
     return Path(f"{database}.reserve")

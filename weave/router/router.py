@@ -36,7 +36,7 @@ from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, Wea
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
 from weave.features.flows.collector import flow_snapshot_path
-from weave.features.policy_rollback.controller import journal_file, roll_back
+from weave.features.policy_rollback.controller import journal_file, roll_back_journalled_change
 from weave.features.services.cleanup import remove_container_tables
 from weave.features.vip.lan import remove_leftover_vips
 from weave.features.vip.reply_routes import remove_reply_routes
@@ -81,7 +81,7 @@ async def wipe(
     try:
         await _remove_kernel_state(settings, config, datapath, containers)
         _remove_runtime_files(settings)
-        await roll_back(journal_file(settings.database))
+        await roll_back_journalled_change(journal_file(settings.database))
     except Exception as exc:
         reason = str(exc) if isinstance(exc, WeaveError) else "internal error; see the router's log"
         _write_reset_error(settings, f"the reset is incomplete: {reason}. To complete it, run `weave reset --force`")
@@ -240,7 +240,7 @@ class Router:
             ipv6=any(range_.version == 6 for range_ in self._settings.ipalloc_range),
             host_firewall=not self._settings.no_host_firewall,
             services=open_ports(self._settings),
-            sealing=0 if capabilities is None else capabilities.overhead,
+            sealing=0 if capabilities is None else capabilities.max_encryption_overhead_bytes,
         )
 
     def _probe_capabilities(self) -> "KernelCapabilities | None":
@@ -264,8 +264,8 @@ class Router:
             datapath = await stack.enter_async_context(Datapath.open(config, grants=grants))
             if not any(state.inter_cluster_mesh_tables.values()):
                 refuse_host_ip_in_network_range(self._settings.network_range, datapath.host_addresses())
-            settings = await first_start.prepare(
-                self._settings, store, datapath.host_addresses(), datapath.routes_into, state.lost_state_evidence
+            settings = await first_start.prepare_first_start(
+                self._settings, store, datapath.host_addresses(), datapath.overlapping_routes, state.lost_state_evidence
             )
             if capabilities is None:
                 await wipe_links(config)
@@ -292,11 +292,13 @@ class Router:
                     notify(STOPPING)
                 components.set_ready(False)
                 if not self._wipe:
-                    components.prepare_stop(is_restart=self._may_restart and not await is_being_stopped())
+                    components.choose_vips_and_routes_to_keep(
+                        is_restart=self._may_restart and not await is_being_stopped()
+                    )
                 with trio.move_on_after(LEAVE_S):
                     await components.registry.leave()
                 if self._wipe and components.bgp is not None:
-                    await components.bgp.withdraw()
+                    await components.bgp.withdraw_all_routes()
                 if self._wipe and not components.mesh.core.has_clone():  # the clone still needs this peer's entries
                     await components.mesh.withdraw_entries()
                 nursery.cancel_scope.cancel()
@@ -333,7 +335,7 @@ async def _stretch_passwords(passwords: Sequence[str]) -> tuple[bytes, ...]:
     return tuple(keys) or (OPEN_PSK,)
 
 
-def check_root(effective_uid: int) -> None:
+def require_root_user(effective_uid: int) -> None:
     """Raise `LocalError` unless the process runs as root. Configuring the kernel requires root."""
     if effective_uid != 0:
         raise LocalError("the router needs root to configure the kernel's network; run it with sudo")

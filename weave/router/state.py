@@ -37,7 +37,7 @@ MAX_BYTES = 64
 
 
 @dataclass(frozen=True, slots=True)
-class StartMarker:
+class LastStartMarker:
     """A marker file beside the state file that records the latest start: `PEER INCARNATION`.
 
     If the state file was restored from a backup or copied from another host, the marker is missing or does not match.
@@ -48,12 +48,12 @@ class StartMarker:
     incarnation: int
 
 
-def read_start_marker(database: Path) -> StartMarker | None:
+def read_start_marker(database: Path) -> LastStartMarker | None:
     """Read the marker file that records the router's latest start; None if the file is missing or invalid."""
     try:
-        text = _marker_path(database).read_bytes()[:MAX_BYTES].decode()
+        text = _start_marker_path(database).read_bytes()[:MAX_BYTES].decode()
         peer, incarnation = text.split()
-        return StartMarker(peer, int(incarnation))
+        return LastStartMarker(peer, int(incarnation))
     except (OSError, ValueError):
         return None
 
@@ -64,7 +64,7 @@ def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool
     A failure is not fatal.
     """
     try:
-        replace_file(_marker_path(database), [f"{peer} {incarnation}\n"], 0o644, sync=True)
+        replace_file(_start_marker_path(database), [f"{peer} {incarnation}\n"], 0o644, sync=True)
         sync_directory(database.parent)
     except OSError as exc:
         log.warning("cannot write the start marker file in the state directory", extra=fields(reason=exc))
@@ -72,7 +72,7 @@ def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool
     return True
 
 
-def is_copied(marker: StartMarker | None, peer: PeerName, incarnation: int) -> bool:
+def is_copied(marker: LastStartMarker | None, peer: PeerName, incarnation: int) -> bool:
     """Return whether the state file is a restored backup or was copied from another host.
 
     That is the case if `marker`, the marker file of the latest router start, is missing, names another peer, or has a
@@ -81,7 +81,7 @@ def is_copied(marker: StartMarker | None, peer: PeerName, incarnation: int) -> b
     return marker is None or marker.peer != peer or marker.incarnation > incarnation
 
 
-def _marker_path(database: Path) -> Path:
+def _start_marker_path(database: Path) -> Path:
     return Path(f"{database}{SUFFIX}")
 
 
@@ -105,10 +105,10 @@ class LocalPeerState:
     @property
     def may_be_outdated(self) -> bool:
         """Return whether the kernel or the peers may have newer state, because the state file is restored or new."""
-        return self.is_copied or self.is_new
+        return self.is_copied or self.is_first_start
 
     @property
-    def is_new(self) -> bool:
+    def is_first_start(self) -> bool:
         """Return whether this is the first start with this state file."""
         return self.incarnation == 1
 

@@ -18,7 +18,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
     now = trio.current_time()
     nicknames = router.mesh.core.nicknames()
     mtu = router.datapath.mtu
-    tunnels = {} if router.secure is None else router.secure.qualities()
+    tunnels = {} if router.secure is None else router.secure.tunnel_qualities()
     rings = [] if router.ipam is None else [report.ipam_report(view) for view in router.ipam.views()]
     return {
         "Ready": router.ready,
@@ -30,7 +30,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
             name=router.me,
             uid=router.uid,
             mtu=mtu,
-            refused=router.registry.refusal_counts(),
+            refused=router.registry.rejected_message_counts(),
             warnings=router.registry.warnings(),
             now=now,
         ),
@@ -48,7 +48,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
             tunnels,
             mtu,
             router.link_manager.mtu,
-            router.link_manager.peers_with_new_links(),
+            router.link_manager.peers_with_recent_mode_change(),
         ),
         "Bridge": report.bridge_report(router.datapath, router.link_manager.mtu.explain(nicknames, now)),
         "FlowCache": router.flow_cache.report(),

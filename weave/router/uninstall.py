@@ -10,7 +10,7 @@ import trio
 
 from weave.config.settings import PLACEHOLDER_PEER
 from weave.errors import WeaveError
-from weave.features.vip.lan import end_lease
+from weave.features.vip.lan import end_vip_lease
 from weave.net import DatapathConfig
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.repairs import DriftRepairLog
@@ -24,7 +24,7 @@ async def uninstall() -> None:
     """Remove weave's host firewall rules and external IPs; raise `WeaveError` if a router runs or rules remain."""
     async with host_lock():
         with Netlink() as netlink:
-            end_lease(netlink)  # another load balancer may take over the external IPs
+            end_vip_lease(netlink)  # another load balancer may take over the external IPs
             await remove([VIP_DNAT])
             await HostFirewall(DatapathConfig(PLACEHOLDER_PEER), netlink, None, DriftRepairLog()).wipe()
 

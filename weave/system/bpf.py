@@ -181,7 +181,7 @@ def has_tcx() -> bool:
     return True
 
 
-def check_permission() -> None:
+def check_bpf_permission() -> None:
     """Load an empty tc program as a test; raise `OSError` if the kernel does not permit this process to do so."""
     os.close(load_program("weave_probe", ProgramType.TC, _RETURN_ZERO, ()))
 

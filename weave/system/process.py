@@ -23,7 +23,7 @@ LOADING_THRESHOLD = 50_000
 """While modules are loaded, the garbage collector runs after this many allocations instead of 700."""
 
 
-def run(program: str, body: Callable[[], None], describe_error: Callable[[WeaveError], str] = str) -> NoReturn:
+def run_and_exit(program: str, body: Callable[[], None], describe_error: Callable[[WeaveError], str] = str) -> NoReturn:
     """Run `body`, then exit with status 0. After a `WeaveError`, print a one-line error and exit with status 1."""
     failure: WeaveError | None = None
     try:

@@ -22,6 +22,6 @@ class CachedResult(Generic[T]):
             self._latest = trio.current_time(), self._build()
         return self._latest[1]
 
-    def expire(self) -> None:
+    def invalidate(self) -> None:
         """Discard the cached result, so that the next call builds a new one that includes the latest changes."""
         self._latest = None

@@ -11,7 +11,7 @@ import trio
 
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
 from weave.npc.kernel.netlink import PolicyNetlink
-from weave.npc.policy.model import Key
+from weave.npc.policy.model import NamespacedName
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.source.store import ObjectRemoved, PolicyStore, parse_changed_object, read_object_key
 
@@ -31,11 +31,14 @@ async def main() -> None:
                 ]
             )
             local = LocalPods(
-                {Key(*key.split("/")): (ip_address(address),) for key, address in asked["pods"].items()},
+                {NamespacedName(*key.split("/")): (ip_address(address),) for key, address in asked["pods"].items()},
                 frozenset(map(ip_address, asked["others"])),
             )
             await enforcer.enforce(compiler.compile(store.cluster, local))
-            print(json.dumps({"errors": enforcer.counts.errors, "full": enforcer.counts.full_loads}), flush=True)
+            print(
+                json.dumps({"errors": enforcer.update_counters.errors, "full": enforcer.update_counters.full_loads}),
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

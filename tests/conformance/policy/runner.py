@@ -9,9 +9,9 @@ from weave.addresses import IPAddress
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex, endpoint_of
-from weave.npc.policy.model import ClusterSnapshot, Direction, Key, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Pod, Protocol
 from weave.npc.ruleset.compiler import Compiler, LocalPods
-from weave.npc.ruleset.interpreter import FirstPacket, trace
+from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
 
 Engine = Callable[[World, Mapping[Probe, bool]], Mapping[Probe, bool]]
@@ -28,7 +28,7 @@ def by_evaluator(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
     pods = policies.cluster.pods
 
     def is_allowed(probe: Probe) -> bool:
-        source, destination = (pods[Key(*end.split("/"))] for end in (probe.source, probe.destination))
+        source, destination = (pods[NamespacedName(*end.split("/"))] for end in (probe.source, probe.destination))
         return evaluate(policies, connect(source, destination, Protocol(probe.protocol), probe.port)).is_allowed
 
     return {probe: is_allowed(probe) for probe in probes}
@@ -46,11 +46,14 @@ def by_compiler(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
     rules = Compiler().compile(known, LocalPods({key: pod.addresses for key, pod in known.pods.items()}))
 
     def address(end: str) -> IPAddress:
-        return known.pods[Key(*end.split("/"))].addresses[0]
+        return known.pods[NamespacedName(*end.split("/"))].addresses[0]
 
     return {
         probe: passes(
-            rules, FirstPacket(address(probe.source), address(probe.destination), Protocol(probe.protocol), probe.port)
+            rules,
+            NewConnectionPacket(
+                address(probe.source), address(probe.destination), Protocol(probe.protocol), probe.port
+            ),
         )
         for probe in probes
     }
@@ -118,6 +121,6 @@ def connect(source: Pod, destination: Pod, protocol: Protocol | None = None, por
     return PodConnection(endpoint_of(source, family), endpoint_of(destination, family), protocol, port)
 
 
-def passes(rules: PolicyRuleset, packet: FirstPacket) -> bool:
+def passes(rules: PolicyRuleset, packet: NewConnectionPacket) -> bool:
     """Return whether a packet passes both the egress and the ingress stage."""
-    return all(trace(rules, packet, direction).is_allowed for direction in Direction)
+    return all(simulate_packet(rules, packet, direction).is_allowed for direction in Direction)

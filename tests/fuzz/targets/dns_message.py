@@ -13,7 +13,7 @@ import dns.message
 from weave.dns import RecordStore
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_TCP_BYTES
 from weave.dns.message import RCODE, TC, parse_query
-from weave.dns.relay import BadReply, build_client_reply, is_reply_to, read_reply, upstream_query
+from weave.dns.relay import BadReply, build_client_reply, build_upstream_query, is_reply_to, read_reply
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.rtypes import SERVFAIL
 from weave.names import PeerName
@@ -83,7 +83,7 @@ def expect_sound(reply: bytes | ForwardedQuery | None, query: bytes, limit: int)
 
 def hand_on(data: bytes) -> None:
     query = parse_query(FOREIGN)
-    outgoing = upstream_query(query)
+    outgoing = build_upstream_query(query)
     if not is_reply_to(data, outgoing, 0x1234):
         return
     try:

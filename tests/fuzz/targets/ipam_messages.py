@@ -15,13 +15,13 @@ from weave.ipam.core import IpamCore
 from weave.ipam.encoding import entries, messages
 from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
 from weave.ipam.encoding.messages import (
-    DenialReason,
     DenySpace,
     GrantSpace,
     HandoverMessage,
     RequestSpace,
     RingViewRequest,
     RingViewResponse,
+    SpaceDenialReason,
 )
 from weave.ipam.ring import Range
 from weave.names import PeerName
@@ -40,7 +40,7 @@ def target(data: bytes) -> None:
     key, value = data[3 : 3 + length], data[3 + length :]
     for core in (founded(), unfounded()):
         if kind == MESSAGE:
-            effects = core.message(OTHER, key + value, 1.0)
+            effects = core.handle_unicast(OTHER, key + value, 1.0)
         else:
             effects = core.entries_changed([(ME if kind == OWN_ENTRY else OTHER, key, value)], 1.0)
         assert isinstance(effects, list)
@@ -87,7 +87,7 @@ def _seeds() -> list[bytes]:
     sent = [
         RequestSpace(7, base + 1, base + 9),
         GrantSpace(8, (local,)),
-        DenySpace(9, DenialReason.IN_USE, "c1", (remote,)),
+        DenySpace(9, SpaceDenialReason.IN_USE, "c1", (remote,)),
         RingViewRequest(10, OTHER),
         RingViewResponse(11, (local, remote)),
         HandoverMessage(12, (local,)),

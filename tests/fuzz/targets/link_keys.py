@@ -11,9 +11,9 @@ from random import Random
 from weave.names import PeerName
 from weave.net.crypt import key_messages, probe_messages
 from weave.net.crypt.candidates import read_features
-from weave.net.crypt.key_effects import LocalIdentity, SendMessage
+from weave.net.crypt.key_effects import LocalIdentity, SendKeyExchangeMessage
 from weave.net.crypt.key_exchange import KeyExchange
-from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
+from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
 from weave.net.crypt.probe_messages import TunnelProbe
 from weave.net.vxlan_probe import probe
 from weave.noise.keys import KeyPair
@@ -35,7 +35,7 @@ def _end(name: PeerName, other: PeerName, pair: AddressPair) -> KeyExchange:
         entropy=rng.randbytes,
         now=0.0,
     )
-    key_exchange.set_address_pair(pair, 0.0)
+    key_exchange.set_underlay_ips(pair, 0.0)
     return key_exchange
 
 
@@ -43,7 +43,7 @@ def _conversation() -> tuple[dict[PeerName, KeyExchange], list[tuple[PeerName, b
     """Return both ends after a key agreement, and the messages sent: receiver and payload."""
     ends = {LOW: _end(LOW, HIGH, _PAIR), HIGH: _end(HIGH, LOW, AddressPair(_PAIR.other, _PAIR.own))}
     messages: list[tuple[PeerName, bytes]] = []
-    queue = [(HIGH, effect.payload) for effect in ends[LOW].rekey(2.0) if isinstance(effect, SendMessage)]
+    queue = [(HIGH, effect.payload) for effect in ends[LOW].rekey(2.0) if isinstance(effect, SendKeyExchangeMessage)]
     while queue:
         name, payload = queue.pop(0)
         messages.append((name, payload))
@@ -51,7 +51,7 @@ def _conversation() -> tuple[dict[PeerName, KeyExchange], list[tuple[PeerName, b
         queue += [
             (other, effect.payload)
             for effect in ends[name].handle_message(payload, 2.0)
-            if isinstance(effect, SendMessage)
+            if isinstance(effect, SendKeyExchangeMessage)
         ]
     return ends, messages
 
@@ -69,7 +69,9 @@ def target(data: bytes) -> None:
             case 0 | 1:
                 ENDS[(LOW, HIGH)[mode]].handle_message(body, 2.0)
             case 2:
-                (key_messages.unpack_min_sequence if body[:1] == _FLOOR[:1] else key_messages.unpack_parameters)(body)
+                (key_messages.unpack_min_offer_sequence if body[:1] == _FLOOR[:1] else key_messages.unpack_parameters)(
+                    body
+                )
             case 3:
                 reported = probe_messages.decode(body)
                 assert probe_messages.decode(probe_messages.encode(reported, b"k" * 32)) == reported
@@ -86,7 +88,7 @@ def target(data: bytes) -> None:
 
 SEEDS: list[bytes] = [
     *(bytes([name == HIGH]) + payload for name, payload in SENT),
-    b"\2" + key_messages.pack_parameters(ExchangeParameters(256, _PAIR, 1, 1, b"e" * 8)),
+    b"\2" + key_messages.pack_parameters(KeyExchangeParameters(256, _PAIR, 1, 1, b"e" * 8)),
     b"\2" + _FLOOR,
     b"\3" + probe_messages.encode(TunnelProbe(1, 2, True, b"e" * 8, b"t" * 8), b"k" * 32),
     b"\5" + probe.encode(probe.VxlanProbe(1, True, b"t" * 8), LOW, HIGH, vni=1)[_VXLAN_BYTES:],

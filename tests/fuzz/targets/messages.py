@@ -3,14 +3,14 @@
 from weave.mesh.gossip.channel import OwnerSummary
 from weave.mesh.gossip.entries import GossipEntry
 from weave.mesh.messages import (
-    Delta,
     Digest,
     Disconnect,
-    EntryGroup,
     EntryRequest,
+    GossipDelta,
     Heartbeat,
     Message,
-    SummaryList,
+    OwnerEntryGroup,
+    OwnerSummaryList,
     Unicast,
     UnknownMessage,
     decode,
@@ -31,10 +31,10 @@ EXAMPLES: tuple[Message, ...] = (
     Heartbeat(1, 0, 0, ()),
     Heartbeat(123456, 7, 8, (("dns", 1 << 63), ("topology", 5))),
     Digest("dns", tuple((1 << 63) + n for n in range(64))),
-    SummaryList("topology", (1 << 64) - 1, (OwnerSummary(_ONE, 1 << 33, (1 << 64) - 1), OwnerSummary(_TWO, 0, 0))),
+    OwnerSummaryList("topology", (1 << 64) - 1, (OwnerSummary(_ONE, 1 << 33, (1 << 64) - 1), OwnerSummary(_TWO, 0, 0))),
     EntryRequest("ipam", ((_ONE, 0), (_TWO, 1 << 40))),
-    Delta("dns", (EntryGroup(_ONE, b"i" * 160, _ENTRIES), EntryGroup(_TWO, b"", ()))),
-    Delta("dns", (), root_hash=7),
+    GossipDelta("dns", (OwnerEntryGroup(_ONE, b"i" * 160, _ENTRIES), OwnerEntryGroup(_TWO, b"", ()))),
+    GossipDelta("dns", (), root_hash=7),
     Unicast(_ONE, _TWO, 3, "ipam", b"payload"),
     Disconnect("no longer needed"),
 )

@@ -17,11 +17,11 @@ READERS = (
     replies.read_neighbour,
     replies.read_route,
     replies.read_namespace_id,
-    generic.read_family,
+    generic.read_family_id,
     wireguard.read_device,
     xfrm.read_association,
     xfrm.read_policy,
-    xfrm.read_expire,
+    xfrm.read_sa_expiry,
     xfrm.read_acquire,
 )
 MAC = bytes.fromhex("021122334455")
@@ -49,7 +49,7 @@ _LINK = messages.create_veth(
     "vethwe1", "02:00:00:00:00:07", master=3, mtu=1450, peer="eth0", peer_mac="02:11:22:33:44:55", namespace=4
 ).body
 _POLICY = xfrm.PolicySelector(True, ip_address("192.0.2.1"), ip_address("192.0.2.2"), 6784)
-_ASSOCIATION = xfrm.add_association(xfrm.Association(_POLICY.source, _POLICY.destination, 256, bytes(36))).body
+_ASSOCIATION = xfrm.add_association(xfrm.SecurityAssociation(_POLICY.source, _POLICY.destination, 256, bytes(36))).body
 _PEER = wireguard.WireGuardPeer(
     b"k" * 32, endpoint=(_POLICY.source, 6785), allowed_ips=frozenset({ip_network("fd77::7/128")})
 )

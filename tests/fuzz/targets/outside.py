@@ -4,8 +4,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from weave.features.vip.arp_ndp import decode_packet, encode_query, encode_reply
-from weave.features.vip.election import Claim
-from weave.features.vip.gossip import HostEntry, decode_claim, decode_host, decode_vip, encode_claim, encode_host
+from weave.features.vip.election import VipClaim
+from weave.features.vip.gossip import VipHostEntry, decode_claim, decode_host, decode_vip, encode_claim, encode_host
 from weave.features.vip.reasons import Reason, ReasonCode
 from weave.wire import WireError
 
@@ -27,9 +27,9 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
-    encode_claim(Claim(3, is_owner=True)),
-    encode_claim(Claim(ineligibility=Reason(ReasonCode.ADDRESS_CONFLICT, (MAC,)))),
-    encode_host(HostEntry(frozenset({MAC}))),
+    encode_claim(VipClaim(3, is_owner=True)),
+    encode_claim(VipClaim(ineligibility=Reason(ReasonCode.ADDRESS_CONFLICT, (MAC,)))),
+    encode_host(VipHostEntry(frozenset({MAC}))),
     KEY,
     encode_query(MAC, ip_address(KEY), None),
     encode_query(MAC, ip_address("fd00::50"), ip_address("fd00::1")),

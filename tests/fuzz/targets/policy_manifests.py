@@ -14,7 +14,7 @@ from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.fields import ManifestError
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.model import ClusterPolicy, CombinedPolicy, NetworkPolicy, Pod, Protocol
+from weave.npc.policy.model import ClusterPolicy, NetworkPolicy, Pod, Protocol, TranslatedCiliumPolicy
 from weave.npc.policy.selectors import format_selector
 
 MUTATIONS = 1500
@@ -43,7 +43,7 @@ def target(data: bytes) -> None:
     for pod in cluster.pods.values():
         evaluate(PolicyIndex(cluster), connect(SOMEBODY, pod, Protocol.TCP, 80))
         evaluate(PolicyIndex(cluster), connect(pod, SOMEBODY, Protocol.TCP, 80))
-    for policy in value.parts if isinstance(value, CombinedPolicy) else (value,):
+    for policy in value.translated_policies if isinstance(value, TranslatedCiliumPolicy) else (value,):
         if isinstance(policy, NetworkPolicy | ClusterPolicy):
             assert all(problem.isprintable() and problem.endswith(".") for problem in policy.problems)
             assert policy.name.isprintable()

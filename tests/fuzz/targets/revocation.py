@@ -13,7 +13,7 @@ def target(data: bytes) -> None:
         record = RevocationRecord.decode(data)
     except WireError:
         return
-    adopted = KEYRING.adopt(record).record
+    adopted = KEYRING.with_revocation_record(record).record
     assert adopted is not None
     assert RevocationRecord.decode(adopted.encode()) == adopted
 

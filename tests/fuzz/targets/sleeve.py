@@ -10,27 +10,34 @@ from random import Random
 from struct import Struct
 
 from weave.errors import RemoteError
-from weave.net.sleeve.control.messages import Keys, MacUpdate, MessageReader, PeerList, SleeveStatus, encode_with_length
+from weave.net.sleeve.control.messages import (
+    Keys,
+    MacUpdate,
+    MessageReader,
+    PeerListChunk,
+    SleeveStatus,
+    encode_with_length,
+)
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.limits import MAX_PARTIAL, MAX_PARTIAL_BYTES
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.protocol.handshake import initiate
-from weave.net.sleeve.protocol.keys import tag, tag_key
-from weave.net.sleeve.protocol.reassembly import Reassembly
+from weave.net.sleeve.protocol.keys import compute_auth_tag, tag_key
+from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.wire import (
     INITIATION_BYTES,
     TAG_BYTES,
-    AddressHint,
     DatagramType,
-    Echo,
     Key,
     MissingBatch,
     Nack,
+    PeerAddressHint,
     PeerAddressRequest,
     Probe,
+    ProbeReply,
     SleeveError,
     decode_control,
     encode_control,
@@ -55,7 +62,7 @@ def _datagram(data: bytes) -> None:
     core.set_peers([PeerConfig("02:00:00:00:00:02", Key(OTHER.public), (ADDRESS,))], 1.0)
     if data[:1] == bytes([DatagramType.INITIATION]) and len(data) == INITIATION_BYTES:
         body = data[: -2 * TAG_BYTES]
-        data = body + tag(tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
+        data = body + compute_auth_tag(tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
     core.handle_datagram(data, ADDRESS, 1.0)
     assert core.relaying.handle_relayed(data, ADDRESS) is None, "no peer is authenticated yet"
     answers = [effect.datagram for effect in core.effects if isinstance(effect, SendDatagram)]
@@ -82,7 +89,7 @@ def _stream(data: bytes) -> None:
 
 
 def _fragments(data: bytes) -> None:
-    reassembly = Reassembly(ReplayWindow())
+    reassembly = BatchReassembler(ReplayWindow())
     for at in range(0, len(data) - _FRAGMENT.size, _FRAGMENT.size):
         counter, total, index, length = _FRAGMENT.unpack_from(data, at)
         unit = reassembly.add(counter, total, index, bytes(length), 0.0)
@@ -100,15 +107,15 @@ def _seeds() -> list[bytes]:
     controls = [
         Probe(1472, 3, 9),
         Probe(0, 3, 9, is_quality_probe=True),
-        Echo(0, 3, ADDRESS),
-        Echo(0, 3, None),
+        ProbeReply(0, 3, ADDRESS),
+        ProbeReply(0, 3, None),
         Nack((MissingBatch(5, 0), MissingBatch(6, 0b1010))),
         PeerAddressRequest(key),
-        AddressHint(key, ("2001:db8::1", 6783)),
+        PeerAddressHint(key, ("2001:db8::1", 6783)),
     ]
     messages = [
         Keys(b"s" * 32, (PSK,)),
-        PeerList((PeerConfig("h2", key, (ADDRESS,)),), is_last_chunk=True),
+        PeerListChunk((PeerConfig("h2", key, (ADDRESS,)),), is_last_chunk=True),
         MacUpdate(((b"\2\0\0\0\0\1", "h2"),), replaces_all=True),
         SleeveStatus((status,), {"lost": 1}),
     ]

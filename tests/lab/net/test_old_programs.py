@@ -14,15 +14,15 @@ from tests.lab.net.hosts import LAB, Place
 from tests.lab.releases import Release, release
 from weave.cni.netavark import PortMapping
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import build_table
 from weave.features.balancing.slots import assign_slots
-from weave.features.egress.ruleset import Bridge, EgressState, egress_tables
+from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
 from weave.features.flows.ruleset import flow_table
 from weave.features.podman.ruleset import published_ports_table
 from weave.features.vip.relay import FrontendRelay, relay_tables
-from weave.features.vip.ruleset import ReturnPath, return_path_tables
-from weave.features.vip.uplinks import Uplink, uplink_table
+from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
+from weave.features.vip.uplinks import Uplink, uplink_fwmark_table
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
 from weave.net.crypt.ruleset import encryption_filter_table
@@ -31,28 +31,45 @@ from weave.net.firewall.ruleset import nat_table, vxlan_filter_table
 from weave.net.host.namespace import new_namespace
 from weave.net.host_firewall.filters import NftFilter
 from weave.net.host_firewall.rules import NetfilterHook, ReplaceChainRules, forwarding_rules, input_rules
-from weave.net.model import OpenPort
+from weave.net.model import RequiredInboundPort
 from weave.nft import hooks
 from weave.nft.hooks import TableName
 from weave.nft.runner import strip_warnings
 from weave.nft.table import replace_commands
 from weave.npc.policy.manifests import build_snapshot
-from weave.npc.policy.model import HostPeer, IcmpType, Key, NetworkPolicy, Pod, PolicyRule, Selector, ServicePeer
+from weave.npc.policy.model import (
+    HostPeer,
+    IcmpType,
+    NamespacedName,
+    NetworkPolicy,
+    Pod,
+    PolicyRule,
+    Selector,
+    ServicePeer,
+)
 from weave.npc.ruleset.compiler import Compiler, LocalPods
 from weave.npc.ruleset.nft_text import render_ruleset
 
 pytestmark = LAB
 V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 FIRST, SECOND, SIX = (ip_address(text) for text in ("10.32.0.1", "10.32.0.2", "fd00:32::1"))
-SERVICES = (OpenPort("udp", 53, is_for_containers=True), OpenPort("tcp", 6783), OpenPort("esp"))
+SERVICES = (
+    RequiredInboundPort("udp", 53, is_used_by_containers=True),
+    RequiredInboundPort("tcp", 6783),
+    RequiredInboundPort("esp"),
+)
 MAC = "02:00:00:00:00:01"
 POOLS = {
     frontend: pool
     for vip, backend in ((ip_address("192.0.2.1"), FIRST), (ip_address("2001:db8::1"), SIX))
     for frontend, pool in {
-        Frontend(vip, "tcp", 80): Pool((Target(backend, 8080), Target(backend + 1, 8081)), source_ranges=(V4, V6)),
-        Frontend(vip, "tcp", 443): Pool((Target(backend, 8443), Target(backend + 1, 8443)), is_sticky=True),
-        Frontend(vip, "udp", 10000, 20000): Pool((Target(backend, 10000),)),
+        Frontend(vip, "tcp", 80): Pool(
+            (BackendAddress(backend, 8080), BackendAddress(backend + 1, 8081)), source_ranges=(V4, V6)
+        ),
+        Frontend(vip, "tcp", 443): Pool(
+            (BackendAddress(backend, 8443), BackendAddress(backend + 1, 8443)), is_sticky=True
+        ),
+        Frontend(vip, "udp", 10000, 20000): Pool((BackendAddress(backend, 10000),)),
     }.items()
 }
 MEMBERS = {frontend: pool.all_backends for frontend, pool in POOLS.items()}
@@ -74,7 +91,7 @@ TABLES = [
         build_table(name, {frontend: assign_slots(pool) for frontend, pool in POOLS.items()})
         for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT)
     ),
-    *return_path_tables(ReturnPath(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}))),
+    *return_path_tables(ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}))),
     *relay_tables(
         [
             FrontendRelay(frontend, targets, [target.address + 9 for target in targets], min(targets).address + 5)
@@ -83,8 +100,10 @@ TABLES = [
         [V4, V6],
         "weave",
     ),
-    uplink_table([Uplink(1, "eth1", 3, 4, FIRST), Uplink(1, "eth1", 3, 6, None)], SNAT.values()),
-    *egress_tables(EgressState(dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6})), Bridge("weave", MAC, MAC)),
+    uplink_fwmark_table([Uplink(1, "eth1", 3, 4, FIRST), Uplink(1, "eth1", 3, 6, None)], SNAT.values()),
+    *egress_tables(
+        EgressTableContents(dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6})), EgressBridge("weave", MAC, MAC)
+    ),
     *isolation_tables(
         [V4, V6],
         {V4: ["vethwe1"], V6: ["vethwe1"]},
@@ -95,7 +114,7 @@ POD = Pod("x", "web", {}, (FIRST, SIX))
 EGRESS = (PolicyRule((HostPeer(is_local=False), ServicePeer(None, "db")), (IcmpType(8), IcmpType(128))),)
 POLICY = Compiler().compile(
     build_snapshot([POD, NetworkPolicy("x", "web", Selector(), None, EGRESS)]),
-    LocalPods({Key("x", "web"): POD.addresses}),
+    LocalPods({NamespacedName("x", "web"): POD.addresses}),
 )
 TEXTS = {
     **{str(table.name): replace_commands(table) for table in TABLES if table is not None},

@@ -434,7 +434,7 @@ async def test_devices_of_former_options_are_removed(net: Underlay) -> None:
     async with Datapath.open(config, netns=host.place.descriptor) as path:
         assert not {"weave", "vxlan-6784", "vxlan6-6784"} & names(host.place)
         assert {"other", "vxlan-7000", "vxlan-4789"} <= names(host.place)
-        assert path.routes_into(exposed.network) == []
+        assert path.overlapping_routes(exposed.network) == []
         assert [item.container for item in await path.attachments()] == ["c1"]
         await path.expose(exposed)
         assert await host.place.reaches("10.32.0.1")

@@ -15,11 +15,11 @@ from tests.lab.net.hosts import LAB, Place
 from weave.addresses import parse_address, parse_network
 from weave.features.balancing.frontend_table import FrontendTable
 from weave.features.balancing.host_table import read_table
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import SlotAssignment, assign_slots
 from weave.features.services.namespaces import Client
-from weave.features.services.tables import ClientTables, load_table
+from weave.features.services.tables import ClientBalancerTables, load_table
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
@@ -31,15 +31,15 @@ WEB6 = parse_address("fd00::1")
 
 
 def slots(count: int, port: int = 8080, **options: object) -> SlotAssignment:
-    return assign_slots(Pool(tuple(Target(web, port) for web in WEBS[:count]), **options))
+    return assign_slots(Pool(tuple(BackendAddress(web, port) for web in WEBS[:count]), **options))
 
 
 FULL = {
     Frontend(V4, "tcp", 80): slots(100),
     Frontend(V4, "udp", 53): slots(1, 5353),
-    Frontend(V4, "tcp", 81): assign_slots(Pool((Target(WEBS[0], 1), Target(WEBS[1], 2)))),
+    Frontend(V4, "tcp", 81): assign_slots(Pool((BackendAddress(WEBS[0], 1), BackendAddress(WEBS[1], 2)))),
     Frontend(V4, "udp", 10000, 20000): slots(2, 10000),
-    Frontend(V6, "tcp", 80): assign_slots(Pool((Target(WEB6, 8080),))),
+    Frontend(V6, "tcp", 80): assign_slots(Pool((BackendAddress(WEB6, 8080),))),
 }
 
 
@@ -82,7 +82,7 @@ def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -
     assert place.read() is None
     trio.run(partial(load_table, place.descriptor, FULL, is_filled=not by_netlink))
     content = FrontendTable(SERVICES, FULL)
-    place.send(content.populate_transactions() if by_netlink else iter(()))
+    place.send(content.initial_fill_transactions() if by_netlink else iter(()))
     assert place.read() == FULL
     place.send(content.apply({frontend: slots(3, frontend.port) for frontend in FULL if frontend.address == V4}))
     assert place.read() == content.frontends
@@ -154,7 +154,7 @@ def test_refused_connections_are_retried_at_the_backend_that_listens(place: Name
 
 
 async def test_a_table_that_a_container_has_flushed_is_restored(place: Namespace) -> None:
-    client, tables = Client("", "", "", (), place.path), ClientTables()
+    client, tables = Client("", "", "", (), place.path), ClientBalancerTables()
     content = {Frontend(V4, "tcp", 80): slots(2)}
     await tables.track_clients([client], is_complete=True)
     await tables.apply({client: content})

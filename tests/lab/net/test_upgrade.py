@@ -9,7 +9,7 @@ import pytest
 
 from weave.controllers.networks import isolation_ruleset
 from weave.net import Datapath
-from weave.net.firewall.tables import nftables_in
+from weave.net.firewall.tables import nftables_for_netns
 from weave.netlink.nftables import get_generation, read_generation
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION
 from weave.nft.managed import ManagedTable
@@ -33,7 +33,7 @@ def chains(host: Host, table: str) -> set[str]:
 
 
 def generation(host: Host) -> int:
-    with nftables_in(host.place.descriptor).keep_socket_open() as netlink:
+    with nftables_for_netns(host.place.descriptor).keep_socket_open() as netlink:
         return read_generation(netlink.query(get_generation(), "read the generation"))
 
 
@@ -60,7 +60,7 @@ async def test_docker_isolation_replaces_both_tables_in_one_transaction(host: Ho
         (BRIDGED_ISOLATION, ROUTED_ISOLATION),
         lambda: tables,
         impact="no isolation",
-        kernel=nftables_in(host.place.descriptor),
+        kernel=nftables_for_netns(host.place.descriptor),
     ).apply()
     assert generation(host) == before + 1
     assert chains(host, "weave_walls") == {"from_10-40-1-0_24", "forward", "revision"}

@@ -9,9 +9,9 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from tests.lab.world import LAB
-from weave.features.balancing.pools import Frontend, Pool, Target
-from weave.features.egress.ruleset import Bridge, EgressState, egress_tables
-from weave.features.vip.ruleset import ReturnPath, new_backend_elements, return_path_tables
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
+from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
+from weave.features.vip.ruleset import ReturnPathConfig, missing_backend_elements, return_path_tables
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft import runner as nft
 from weave.nft.kernel import Nftables
@@ -28,12 +28,12 @@ def addresses(number: int) -> list[tuple[str, str]]:
 
 def vip_tables(number: int) -> Sequence[Table]:
     members = {
-        Frontend(ip_address(vip), *ports): [Target(ip_address(backend), 8080)]
+        Frontend(ip_address(vip), *ports): [BackendAddress(ip_address(backend), 8080)]
         for (vip, _), (_, backend) in zip(addresses(1) + addresses(number), addresses(number) * 2, strict=True)
         for ports in (("tcp", 80), ("udp", 53), ("udp", 1000, 2000 + number), ("tcp", 1500, 1600))
     }
     return return_path_tables(
-        ReturnPath(
+        ReturnPathConfig(
             members,
             [ip_address(backend) for _, backend in addresses(number)],
             RANGES,
@@ -47,7 +47,9 @@ def vip_tables(number: int) -> Sequence[Table]:
 def egress(number: int) -> Sequence[Table]:
     snat = {ip_address(client): ip_address(vip) for vip, client in addresses(number)}
     internal = frozenset({*RANGES, ip_network(f"198.51.100.{number}")})
-    return egress_tables(EgressState(dict.fromkeys(snat, MAC), snat, snat, internal), Bridge("weave", MAC, MAC))
+    return egress_tables(
+        EgressTableContents(dict.fromkeys(snat, MAC), snat, snat, internal), EgressBridge("weave", MAC, MAC)
+    )
 
 
 @pytest.mark.parametrize("tables", [vip_tables, egress])
@@ -67,11 +69,11 @@ async def test_elements_change_without_replacing_the_table(tables) -> None:
 
 async def test_new_backends_are_added_by_netlink_as_nft_would_add_them() -> None:
     pools = {
-        Frontend(ip_address(vip), "udp", 53, last): Pool((Target(ip_address(backend), 53),))
+        Frontend(ip_address(vip), "udp", 53, last): Pool((BackendAddress(ip_address(backend), 53),))
         for vip, backend in addresses(1)
         for last in (0, 60)
     }
-    empty = ReturnPath({}, frozenset(), RANGES, "weave", MAC)
+    empty = ReturnPathConfig({}, frozenset(), RANGES, "weave", MAC)
     _, filled = return_path_tables(
         replace(empty, backends_by_frontend={key: pool.all_backends for key, pool in pools.items()})
     )
@@ -79,7 +81,7 @@ async def test_new_backends_are_added_by_netlink_as_nft_would_add_them() -> None
     try:
         await nft.load(replace_commands(filled), namespace, "load the table", "")
         kernel = Nftables(namespace, partial(run_in_netns, namespace))
-        added = new_backend_elements(empty, pools)
+        added = missing_backend_elements(empty, pools)
         assert len(added) == len(pools)
         assert all(kernel.element_keys(filled.name, element.set_name) == [element.key] for element in added)
     finally:

@@ -8,7 +8,7 @@ from tests.lab.world import LAB
 from weave.lab.demo import LAB as LAB_OF_DEMO
 from weave.lab.lab import ETC_NETNS, all_labs
 from weave.lab.names import PREFIX
-from weave.lab.state import is_reserved
+from weave.lab.state import is_lab_name_reserved
 
 pytestmark = LAB
 
@@ -20,5 +20,5 @@ def test_every_step_of_the_demo_passes_and_nothing_is_left() -> None:
     result = json.loads(done.stdout)
     assert [step for step in result["steps"] if not step["ok"]] == [], done.stderr
     assert (done.returncode, result["ok"], len(result["steps"])) == (0, True, 10)
-    assert [name for name in all_labs() if name.startswith(LAB_OF_DEMO) and not is_reserved(name)] == []
-    assert [name for name in ETC_NETNS.glob(f"{PREFIX}{LAB_OF_DEMO}-h*") if not is_reserved(LAB_OF_DEMO)] == []
+    assert [name for name in all_labs() if name.startswith(LAB_OF_DEMO) and not is_lab_name_reserved(name)] == []
+    assert [name for name in ETC_NETNS.glob(f"{PREFIX}{LAB_OF_DEMO}-h*") if not is_lab_name_reserved(LAB_OF_DEMO)] == []

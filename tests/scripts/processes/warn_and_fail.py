@@ -13,4 +13,4 @@ def body():
     raise LocalError("cannot do it")
 
 
-process.run("weave", body)
+process.run_and_exit("weave", body)

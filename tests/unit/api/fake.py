@@ -25,7 +25,7 @@ from weave.api.control import (
     SecondaryInterfaceAttachment,
 )
 from weave.api.egress import EgressReport, EgressRule
-from weave.api.errors import Conflict, FeatureOff, NotFound
+from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.api.findings import Severity
 from weave.api.flows import FlowQuery, FlowReport, FlowsReport
 from weave.api.networks import NetworkReport
@@ -495,7 +495,7 @@ class FakeControl:
 
     async def allocate(self, ident: str, subnet: IPNetwork | None) -> IPInterface:
         if self.the_report["IPAM"] is None:
-            raise FeatureOff("this router manages no addresses")
+            raise FeatureDisabled("this router manages no addresses")
         network = subnet or ip_network("10.32.0.0/12")
         for held in self.lookup(ident, subnet):
             return held

@@ -150,7 +150,7 @@ def test_an_invalid_label_is_rejected(text: str) -> None:
 )
 def test_containers_belong_by_name_or_by_all_labels(members: str, belongs: bool) -> None:
     spec = ServiceSpec("shop", WEB, members, HealthCheck("tcp", 8080))
-    assert spec.has_backend({"web", "web-1"}, {"app": "web", "tier": "front"}) is belongs
+    assert spec.selects_container({"web", "web-1"}, {"app": "web", "tier": "front"}) is belongs
 
 
 def test_the_table_shows_the_state_of_backends() -> None:

@@ -153,9 +153,9 @@ def test_a_container_of_podman_is_no_pod_but_has_a_name() -> None:
 
 
 def test_a_configuration_for_another_bridge_is_refused() -> None:
-    plan.check_bridge(call({"bridge": "weave"}).conf, HOST)
+    plan.check_bridge_name(call({"bridge": "weave"}).conf, HOST)
     with pytest.raises(CniError, match="cni0"):
-        plan.check_bridge(call({"bridge": "cni0"}).conf, HOST)
+        plan.check_bridge_name(call({"bridge": "cni0"}).conf, HOST)
 
 
 def test_a_container_of_nerdctl_is_known_by_its_host_name() -> None:

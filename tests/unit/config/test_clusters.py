@@ -9,14 +9,18 @@ from weave.config.settings import parse_settings
 from weave.errors import LocalError
 from weave.mesh.invitations import JoinSettings
 from weave.net.firewall.ruleset import masqueraded_subnets, nat_table
-from weave.router.invitation import shared_options
+from weave.router.invitation import network_wide_options
 
 NAMED = "--cluster-name west --network-range 10.32.0.0/11"
 
 
 def test_without_the_options_the_container_ranges_are_the_ipam_ranges() -> None:
     settings = parse_settings([], {})
-    assert (settings.cluster, settings.container_ranges, shared_options(settings)) == (None, settings.ipalloc_range, {})
+    assert (settings.cluster, settings.container_ranges, network_wide_options(settings)) == (
+        None,
+        settings.ipalloc_range,
+        {},
+    )
 
 
 def test_a_family_without_a_network_range_stays_in_the_cluster() -> None:
@@ -27,7 +31,7 @@ def test_a_family_without_a_network_range_stays_in_the_cluster() -> None:
 
 def test_an_invited_host_gets_the_options_of_its_cluster() -> None:
     settings = parse_settings(f"{NAMED} --cluster-peer hub.example --cluster-peer [2001:db8::1]:7000".split(), {})
-    options = JoinSettings.decode(JoinSettings("", (), shared_options(settings)).encode()).options
+    options = JoinSettings.decode(JoinSettings("", (), network_wide_options(settings)).encode()).options
     assert parse_settings([f"{name}={value}" for name, value in options.items()], {}) == settings
 
 

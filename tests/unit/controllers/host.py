@@ -20,7 +20,7 @@ from weave.api.control import AttachSpec
 from weave.controllers.containers import exposure, records
 from weave.controllers.containers import names as name_registrar
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.admission import PolicyGate
+from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
@@ -304,7 +304,7 @@ async def fake_router(
                 address_manager=address_manager,  # type: ignore[arg-type]
                 name_registrar=names,
                 endpoint_publisher=endpoint_publisher,
-                admission=PolicyGate(kernel),  # type: ignore[arg-type]
+                admission=PolicyReadinessGate(kernel),  # type: ignore[arg-type]
                 remote_endpoints=RemoteConflictChecker(lambda: remote),
                 copies=copies,
                 is_restored=is_restored,

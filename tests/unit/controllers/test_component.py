@@ -50,7 +50,7 @@ async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None
         ]
     )
     assert [warning.text for warning in components.warnings()] == ["disk is full", "queue is full"]
-    assert components.refusal_counts() == {"malformed": 4}
+    assert components.rejected_message_counts() == {"malformed": 4}
     assert components.metrics() == []
     assert components.capabilities() == {"disk": True, "queue": True}
 

@@ -3,14 +3,14 @@
 import pytest
 import trio
 
-from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S, InitialSync
+from weave.controllers.synced import CATCH_UP_S, SYNC_TIMEOUT_S, InitialGossipSync
 from weave.names import PeerName
 
 ME, OTHER = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 
 
 async def test_a_router_without_peers_is_synced_at_once() -> None:
-    assert InitialSync(ME, expects_peers=False).is_set()
+    assert InitialGossipSync(ME, expects_peers=False).is_set()
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ async def test_time_of_the_sync(
     nursery: trio.Nursery,
     autojump_clock: trio.abc.Clock,
 ) -> None:
-    synced = InitialSync(ME, expects_peers=True)
+    synced = InitialGossipSync(ME, expects_peers=True)
     await nursery.start(synced.run)
     await trio.sleep(connects_at)
     synced.peers_changed(frozenset(reachable))
@@ -40,7 +40,7 @@ async def test_time_of_the_sync(
 
 @pytest.mark.parametrize(("exchange_s", "expected_s"), [(4.0, 4.0), (60.0, SYNC_TIMEOUT_S)])
 async def test_a_slow_exchange_delays_the_sync_up_to_the_timeout(autojump_clock, exchange_s, expected_s):
-    synced = InitialSync(ME, expects_peers=True, is_exchanging=lambda: trio.current_time() < exchange_s)
-    synced.set_connected()
+    synced = InitialGossipSync(ME, expects_peers=True, is_exchanging=lambda: trio.current_time() < exchange_s)
+    synced.mark_peer_connected()
     await synced.run()
     assert trio.current_time() == pytest.approx(expected_s, abs=0.2)

@@ -151,7 +151,7 @@ async def running_server(tmp_path: Path, behaviours: Sequence[Behaviour] = (), p
         server = DnsServer(record_store, config, rng=Random(1))
         server.listen([ip_address(SERVER)])
         await nursery.start(server.run)
-        bound = server.bound[ip_address(SERVER)]
+        bound = server.bound_addresses[ip_address(SERVER)]
         yield Served(server, record_store, fakes, resolv_conf, bound, nursery)
         nursery.cancel_scope.cancel()
 

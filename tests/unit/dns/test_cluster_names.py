@@ -110,7 +110,7 @@ def test_an_alias_of_an_alias_of_another_domain_is_asked_upstream_and_joined() -
     assert isinstance(forward, ForwardedQuery)
     upstream = dns.message.make_response(make_query("www.example.com", id=forward.query.id))
     upstream.answer = [dns.rrset.from_text("www.example.com.", 60, "IN", "A", "192.0.2.53")]
-    assert records(read(forward.client_reply(upstream.to_wire()), query)) == [
+    assert records(read(forward.build_client_reply(upstream.to_wire()), query)) == [
         "CNAME foo.default.svc.cluster.local.",
         "CNAME www.example.com.",
         "A 192.0.2.53",
@@ -137,11 +137,11 @@ def test_the_target_of_an_alias_is_asked_upstream_and_joined() -> None:
         dns.rrset.from_text("www.example.com.", 60, "IN", "CNAME", "edge.example.net."),
         dns.rrset.from_text("edge.example.net.", 30, "IN", "A", "192.0.2.53", "192.0.2.54"),
     ]
-    reply = read(forward.client_reply(upstream.to_wire()), query)
+    reply = read(forward.build_client_reply(upstream.to_wire()), query)
     assert sorted(records(reply)) == ["A 192.0.2.53", "A 192.0.2.54", "CNAME www.example.com."]
     assert [str(rrset.name) for rrset in reply.answer] == ["Foo.default.svc.cluster.local.", "www.example.com."]
 
 
 def test_an_alias_whose_target_cannot_be_asked_is_a_failure() -> None:
     query, forward = forwarded()
-    assert rcode(read(forward.client_reply(servfail(forward.query)), query)) == "SERVFAIL"
+    assert rcode(read(forward.build_client_reply(servfail(forward.query)), query)) == "SERVFAIL"

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from weave import wire
 from weave.dns import NameEntry, decode_name_entry, encode_name_entry
-from weave.dns.entry import _key_of, check_registration
+from weave.dns.entry import _key_of, validate_dns_record
 from weave.errors import LocalError
 from weave.wire import WireError
 
@@ -76,8 +76,8 @@ def test_noise_is_refused_by_one_error(key: bytes, value: bytes) -> None:
 
 
 def test_invalid_registrations_are_reported_to_the_caller() -> None:
-    check_registration("", ip_address("192.0.2.1"))
+    validate_dns_record("", ip_address("192.0.2.1"))
     with pytest.raises(LocalError, match="container id"):
-        check_registration("a" * 129, ip_address("10.32.0.1"))
+        validate_dns_record("a" * 129, ip_address("10.32.0.1"))
     with pytest.raises(LocalError, match=r"127\.0\.0\.1"):
-        check_registration("a", ip_address("127.0.0.1"))
+        validate_dns_record("a", ip_address("127.0.0.1"))

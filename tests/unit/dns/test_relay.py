@@ -17,10 +17,10 @@ from weave.dns.relay import (
     UpstreamQuery,
     UpstreamReply,
     build_client_reply,
+    build_upstream_query,
     is_reply_to,
     read_reply,
     servfail,
-    upstream_query,
 )
 from weave.dns.upstream_cache import UpstreamCache
 
@@ -31,7 +31,7 @@ def answered(
     query: dns.message.Message, *records: str, authority: str = "", rcode: str = "NOERROR", **options: int
 ) -> bytes:
     """Return an upstream's reply to our question about `query`, with an OPT, in its own spelling."""
-    outgoing = upstream_query(parse_query(query.to_wire()))
+    outgoing = build_upstream_query(parse_query(query.to_wire()))
     reply = dns.message.make_response(dns.message.from_wire(outgoing.encode(IDENT)), recursion_available=True)
     reply.set_rcode(dns.rcode.from_text(rcode))
     reply.flags |= dns.flags.Flag(options.get("flags", 0))
@@ -46,7 +46,7 @@ def answered(
 
 
 def taken(query: dns.message.Message, data: bytes) -> UpstreamReply:
-    outgoing = upstream_query(parse_query(query.to_wire()))
+    outgoing = build_upstream_query(parse_query(query.to_wire()))
     assert is_reply_to(data, outgoing, IDENT)
     return read_reply(data, outgoing)
 
@@ -75,7 +75,9 @@ def test_the_client_gets_its_own_spelling() -> None:
     reply = taken(lower, answered(lower, "www.example.com. 60 A 192.0.2.1"))
     message = read(build_client_reply(parse_query(mixed.to_wire()), reply, 512), mixed)
     assert records(message) == ["A 192.0.2.1"]
-    assert upstream_query(parse_query(lower.to_wire())).key == upstream_query(parse_query(mixed.to_wire())).key
+    assert (
+        build_upstream_query(parse_query(lower.to_wire())).key == build_upstream_query(parse_query(mixed.to_wire())).key
+    )
 
 
 def test_rd_and_cd_are_the_clients_and_nothing_counts_as_verified() -> None:
@@ -92,7 +94,7 @@ def test_queries_that_need_different_answers_are_not_coalesced() -> None:
         make_query("example.org."),
         make_query("example.com.", want_dnssec=True),
     ]
-    assert len({upstream_query(parse_query(query.to_wire())).key for query in queries}) == 4
+    assert len({build_upstream_query(parse_query(query.to_wire())).key for query in queries}) == 4
 
 
 def test_ttls_go_down_with_age() -> None:
@@ -192,7 +194,7 @@ def test_what_is_no_reply_to_our_question_is_ignored(spoil: "object") -> None:
     query = make_query("example.com.")
     data = answered(query, "example.com. 60 A 192.0.2.1")
     assert callable(spoil)
-    assert not is_reply_to(spoil(data), upstream_query(parse_query(query.to_wire())), IDENT)
+    assert not is_reply_to(spoil(data), build_upstream_query(parse_query(query.to_wire())), IDENT)
 
 
 def test_an_error_without_a_question_is_a_reply() -> None:
@@ -204,7 +206,7 @@ def test_an_error_without_a_question_is_a_reply() -> None:
 
 def test_replies_cut_off_anywhere_are_refused() -> None:
     query = make_query("example.com.")
-    outgoing = upstream_query(parse_query(query.to_wire()))
+    outgoing = build_upstream_query(parse_query(query.to_wire()))
     data = answered(query, "example.com. 60 CNAME b.example.com.", authority=SOA)
     for end in range(12 + len(outgoing.question), len(data)):
         with pytest.raises(BadReply):

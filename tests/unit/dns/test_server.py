@@ -62,7 +62,7 @@ async def test_the_port_of_the_clients_is_bound_only_while_it_is_not_rewritten(t
     server.listen([address])
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
-        assert (server.bound, is_free()) == ({address: port}, True)
+        assert (server.bound_addresses, is_free()) == ({address: port}, True)
         server.set_port_redirected(False)
         await until(lambda: not is_free())
         server.set_port_redirected(True)
@@ -183,18 +183,18 @@ async def test_addresses_can_change_while_running(tmp_path: Path) -> None:
 
     async def test(served: Served) -> None:
         served.server.listen([ip_address(SERVER), other])
-        await until(lambda: other in served.server.bound)
+        await until(lambda: other in served.server.bound_addresses)
         served.server.listen([other])
-        await until(lambda: ip_address(SERVER) not in served.server.bound)
+        await until(lambda: ip_address(SERVER) not in served.server.bound_addresses)
         with pytest.raises(OSError, match="all attempts"):
             await served.connect()
         assert records(dns.message.from_wire(await ask_at(served, "ns.weave.local."))) == ["A 127.0.0.3"]
         served.server.listen([])
-        await until(lambda: not served.server.bound)
+        await until(lambda: not served.server.bound_addresses)
 
     async def ask_at(served: Served, name: str) -> bytes:
         with trio.socket.socket(type=socket.SOCK_DGRAM) as sock:
-            await sock.connect((str(other), served.server.bound[other]))
+            await sock.connect((str(other), served.server.bound_addresses[other]))
             await sock.send(make_query(name).to_wire())
             return await sock.recv(4096)
 
@@ -210,7 +210,7 @@ def test_queries_that_arrive_at_the_end_are_answered(tmp_path: Path) -> None:
         server.listen([address])
         async with trio.open_nursery() as nursery:
             await nursery.start(server.run)
-            sock.connect((str(address), server.bound[address]))
+            sock.connect((str(address), server.bound_addresses[address]))
             nursery.cancel_scope.cancel()
             sock.send(make_query("c1.weave.local.").to_wire())
 
@@ -240,11 +240,11 @@ def test_an_address_in_use_is_reported_and_retried(tmp_path: Path, monkeypatch: 
             server.listen([address])
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
-                assert server.bound == {}
+                assert server.bound_addresses == {}
                 assert server.problems == reported
                 taken.close()
                 with trio.fail_after(5):
-                    await until(lambda: address in server.bound)
+                    await until(lambda: address in server.bound_addresses)
                 nursery.cancel_scope.cancel()
         assert (server.problems, len(reported), reported[1]) == ([], 2, None)
         assert "another program uses this port" in str(reported[0])
@@ -303,9 +303,9 @@ def test_cancelled_at_any_moment_it_leaves_no_socket_open(tmp_path: Path) -> Non
                 nursery.start_soon(server.run)
                 for _ in range(steps):
                     await trio.lowlevel.checkpoint()
-                was_bound = bool(server.bound)
+                was_bound = bool(server.bound_addresses)
                 scope.cancel()
-        assert server.bound == {}
+        assert server.bound_addresses == {}
         return was_bound
 
     assert not trio.run(main, 0)
@@ -345,8 +345,8 @@ async def test_ipv6_addresses_are_served_too(tmp_path: Path) -> None:
     async with running_server(tmp_path) as served:
         loopback = ip_address("::1")
         served.server.listen([loopback])
-        await until(lambda: loopback in served.server.bound)
+        await until(lambda: loopback in served.server.bound_addresses)
         with trio.socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
-            await sock.connect(("::1", served.server.bound[loopback]))
+            await sock.connect(("::1", served.server.bound_addresses[loopback]))
             await sock.send(make_query("c1.weave.local.", "AAAA").to_wire())
             assert records(dns.message.from_wire(await sock.recv(4096))) == ["AAAA fd00:32::1"]

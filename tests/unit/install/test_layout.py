@@ -43,7 +43,7 @@ def test_writes_a_service_for_the_place_where_weave_is_installed(package: Packag
         "usr/local/share/man/man1/weave.1",
     ]
     assert len(lines) == len(_files(root))
-    assert f"ExecStart={package.programs}/weave router" in (root / "etc/systemd/system/weave.service").read_text()
+    assert f"ExecStart={package.programs_dir}/weave router" in (root / "etc/systemd/system/weave.service").read_text()
     assert (root / "etc/weave/password").stat().st_mode & 0o777 == 0o600
     assert len((root / "etc/weave/password").read_text().splitlines()[0]) >= 32
 
@@ -118,7 +118,7 @@ def test_undo_removes_everything_but_what_was_changed(
     (root / "var/lib/weave").mkdir(parents=True)
     (root / "var/lib/weave/router.log").touch()
     (root / "run/weave").mkdir(parents=True)
-    list(files.undo(package, root))
+    list(files.uninstall_files(package, root))
     assert _files(root) == []
     assert sorted(path.name for path in (root / "usr/local").rglob("*")) == ["bin", "lib", "man", "share"]
     assert not (root / "etc/weave").exists()
@@ -127,7 +127,9 @@ def test_undo_removes_everything_but_what_was_changed(
     list(files.install(package, root, []))
     (root / "etc/weave/weave.env").write_text("WEAVE_OPTIONS=--mtu=1400\n")
     (root / "etc/weave/password").write_text("my own\n")
-    assert "kept /etc/weave/weave.env, which was changed; remove it manually" in list(files.undo(package, root))
+    assert "kept /etc/weave/weave.env, which was changed; remove it manually" in list(
+        files.uninstall_files(package, root)
+    )
     assert _files(root) == ["etc/weave/password", "etc/weave/weave.env"]
 
 
@@ -147,7 +149,7 @@ def test_a_service_is_made_where_usr_is_read_only(
     monkeypatch.setattr(Path, "symlink_to", refuse)
     lines = list(files.install(package, root, []))
     assert (
-        f"cannot link /usr/local/bin/weave, which is on a read-only file system; use {package.programs}/weave"
+        f"cannot link /usr/local/bin/weave, which is on a read-only file system; use {package.programs_dir}/weave"
     ) in lines
     assert (root / "etc/systemd/system/weave.service").exists()
 

@@ -25,8 +25,8 @@ from weave.ipam.bootstrap.modes import InitMode
 from weave.ipam.core import IpamCore
 from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
 from weave.ipam.encoding.rows import table_names
-from weave.ipam.intervals import Intervals
-from weave.ipam.ring import Segment
+from weave.ipam.intervals import IntervalSet
+from weave.ipam.ring import RingSegment
 from weave.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")
@@ -105,7 +105,7 @@ class Cluster:
         self.sides: dict[PeerName, int] = dict.fromkeys(self.hosts, 0)
         self.outcomes: dict[int, Outcome] = {}
         self._next_request = 1
-        self._owned: dict[PeerName, tuple[tuple[Segment, ...], tuple[tuple[float, int, int], ...]]] = {}
+        self._owned: dict[PeerName, tuple[tuple[RingSegment, ...], tuple[tuple[float, int, int], ...]]] = {}
 
     # --- hosts -----------------------------------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class Cluster:
     def crash(self, number: int) -> None:
         host = self[number]
         self.world.note("crash", host.name)
-        host.disk.crash(self.rng.randrange(host.disk.unsynced + 1))
+        host.disk.crash(self.rng.randrange(host.disk.unsynced_count + 1))
         host.core = None
         host.effects.clear()
         host.wanted.clear()
@@ -334,7 +334,7 @@ class Cluster:
 
     def _deliver(self, host: Host, source: PeerName, payload: bytes) -> None:
         assert host.core is not None
-        self._feed(host, host.core.message(source, payload, self.world.now))
+        self._feed(host, host.core.handle_unicast(source, payload, self.world.now))
 
     def _spread(self, host: Host, entries: list[Any]) -> None:
         for name in sorted(self.hosts):
@@ -417,7 +417,7 @@ class Cluster:
         self._owned = dict(views)
         owners: list[tuple[bytes, int, int, PeerName]] = []
         for name, (mine, quarantined) in views.items():
-            owned = Intervals((segment.start, segment.end) for segment in mine)
+            owned = IntervalSet((segment.start, segment.end) for segment in mine)
             for _, start, end in quarantined:
                 owned.remove(start, end)
             owners += [(ring_of(self.hosts[name]), start, end, name) for start, end in owned]

@@ -5,7 +5,7 @@ import pytest
 from tests.sim.world import World
 from tests.unit.ipam.cluster import Cluster, Faults, peer
 from tests.unit.ipam.scenes import allocated, answer, cluster_of, core_of, owners, seeded, status, wait
-from weave.ipam.bootstrap.modes import Consensus, Observer, Rejoin, Seed
+from weave.ipam.bootstrap.modes import Consensus, Observer, RejoinMode, Seed
 from weave.ipam.limits import SEED_HOLDOFF_S
 
 
@@ -180,7 +180,7 @@ def test_of_two_single_hosts_the_host_that_joins_stops_allocating(joining: int, 
 
 
 def test_host_that_lost_its_state_creates_no_ring_and_joins_the_earlier_one() -> None:
-    cluster = Cluster(World(1), [Rejoin("the bridge weave"), Seed((peer(2),))])
+    cluster = Cluster(World(1), [RejoinMode("the bridge weave"), Seed((peer(2),))])
     cluster.start(1)
     request = cluster.allocate(1, "c")
     wait(cluster, 120)

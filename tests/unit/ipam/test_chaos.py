@@ -9,10 +9,10 @@ from unittest.mock import patch
 import pytest
 
 from tests.unit.ipam.chaos import live
-from weave.ipam.bootstrap.startup_sync import StartupSync
+from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.effects import Effect, Persist
 from weave.ipam.outbox import PendingEffects
-from weave.ipam.requests.space_grants import SpaceGrants
+from weave.ipam.requests.space_grants import SpaceGranter
 from weave.ipam.ring import Range, Ring
 
 LIVES = 12
@@ -46,7 +46,7 @@ def answer_before_commit(self: PendingEffects) -> list[Effect]:
     return effects
 
 
-def give_without_giving(self: SpaceGrants, peer: object, ask: object) -> object:
+def give_without_giving(self: SpaceGranter, peer: object, ask: object) -> object:
     """Grant space, but go on to use it: the record is not merged."""
     merge = self._ownership.merge
     self._ownership.merge = lambda ranges: []  # type: ignore[method-assign]
@@ -56,16 +56,16 @@ def give_without_giving(self: SpaceGrants, peer: object, ask: object) -> object:
         self._ownership.merge = merge  # type: ignore[method-assign]
 
 
-def trust_memory(self: StartupSync, now: float, *waits: float) -> None:
+def trust_memory(self: StartupRingSync, now: float, *waits: float) -> None:
     self.is_done = True
 
 
-GIVE = SpaceGrants.answer
+GIVE = SpaceGranter.answer
 PLANTED: dict[str, tuple[object, str, Callable[..., object]]] = {
     "merge takes the lower version": (Ring, "merge", lower_version_wins),
     "acknowledge before commit": (PendingEffects, "drain", answer_before_commit),
-    "donor keeps what it gave": (SpaceGrants, "answer", give_without_giving),
-    "a restarted peer trusts its memory": (StartupSync, "start", trust_memory),
+    "donor keeps what it gave": (SpaceGranter, "answer", give_without_giving),
+    "a restarted peer trusts its memory": (StartupRingSync, "start", trust_memory),
 }
 
 

@@ -16,7 +16,6 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.encoding import codec, entries, messages
 from weave.ipam.encoding.messages import (
-    DenialReason,
     DenySpace,
     GrantSpace,
     HandoverMessage,
@@ -24,6 +23,7 @@ from weave.ipam.encoding.messages import (
     RequestSpace,
     RingViewRequest,
     RingViewResponse,
+    SpaceDenialReason,
 )
 from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.ring import Range
@@ -54,9 +54,9 @@ def test_entries_round_trip(address_range: AllocationRange) -> None:
     assert keys.decode(keys.vote, codec.encode_vote(address_range.network, vote)) == entries.VoteEntry(
         address_range.network, vote
     )
-    assert keys.decode(keys.observer, entries.encode_observer(address_range.network)) == entries.ObserverEntry(
-        address_range.network
-    )
+    assert keys.decode(
+        keys.observer, entries.encode_observer(address_range.network)
+    ) == entries.ObserverRingRequestEntry(address_range.network)
     assert keys.decode(keys.hint, entries.encode_free_space(RING, 20)) == entries.FreeSpaceEntry(RING, 20)
 
 
@@ -128,7 +128,7 @@ def all_messages(address_range: AllocationRange) -> list[Message]:
         RequestSpace(7, address_range.start + 1, address_range.end),
         RequestSpace(7, address_range.start, address_range.start + 2, is_in_use=True),
         GrantSpace(8, ranges),
-        DenySpace(9, DenialReason.IN_USE, "c1", ranges),
+        DenySpace(9, SpaceDenialReason.IN_USE, "c1", ranges),
         RingViewRequest(10, peer(5)),
         RingViewResponse(11, ()),
         RingViewResponse(11, ranges, used),

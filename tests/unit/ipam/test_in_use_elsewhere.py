@@ -14,7 +14,7 @@ SUBNET = ip_network("10.32.0.128/29")
 def announce(cluster: Cluster, number: int, text: str, *announcers: int) -> None:
     """Notify a host of the peers that announce an address."""
     users = [(int(ip_address(text)), frozenset(map(peer, announcers)))]
-    cluster._feed(cluster[number], core_of(cluster, number).others_use(users, cluster.world.now))
+    cluster._feed(cluster[number], core_of(cluster, number).record_remotely_used_ips(users, cluster.world.now))
 
 
 def bury(cluster: Cluster, number: int) -> None:
@@ -116,8 +116,8 @@ def test_grantee_allocates_taken_over_space_from_the_opposite_end() -> None:
     subnet = ip_network("10.32.0.192/28")
     address = int(ip_interface(allocated(cluster, 2, "c", subnet)).ip)
     free = core_of(cluster, 2).space.free
-    assert free.first(int(subnet[0]), address) is not None
-    assert free.first(address, int(subnet[-1])) is None
+    assert free.lowest_between(int(subnet[0]), address) is not None
+    assert free.lowest_between(address, int(subnet[-1])) is None
 
 
 def test_restarted_peer_learns_at_once_which_of_its_addresses_others_use() -> None:

@@ -2,15 +2,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.ipam.intervals import Intervals
+from weave.ipam.intervals import IntervalSet
 
 SIZE = 40
 BOUNDS = st.tuples(st.integers(0, SIZE), st.integers(0, SIZE)).map(lambda pair: (min(pair), max(pair)))
 CHANGES = st.lists(st.tuples(st.booleans(), BOUNDS), max_size=30)
 
 
-def build(changes: list[tuple[bool, tuple[int, int]]]) -> tuple[Intervals, set[int]]:
-    intervals, model = Intervals(), set[int]()
+def build(changes: list[tuple[bool, tuple[int, int]]]) -> tuple[IntervalSet, set[int]]:
+    intervals, model = IntervalSet(), set[int]()
     for is_added, (start, end) in changes:
         (intervals.add if is_added else intervals.remove)(start, end)
         (model.update if is_added else model.difference_update)(range(start, end))
@@ -40,17 +40,17 @@ def test_first_count_and_between_respect_their_bounds(
 ) -> None:
     intervals, model = build(changes)
     part = sorted(model & set(range(*bounds)))
-    assert intervals.first(*bounds) == (part[0] if part else None)
-    assert intervals.last(*bounds) == (part[-1] if part else None)
+    assert intervals.lowest_between(*bounds) == (part[0] if part else None)
+    assert intervals.highest_in_range(*bounds) == (part[-1] if part else None)
     assert intervals.count(*bounds) == len(part)
-    assert [number for start, end in intervals.between(*bounds) for number in range(start, end)] == part
+    assert [number for start, end in intervals.intervals_between(*bounds) for number in range(start, end)] == part
 
 
 @pytest.mark.slow
 @given(CHANGES)
 def test_intervals_with_the_same_members_are_equal(changes: list[tuple[bool, tuple[int, int]]]) -> None:
     intervals, model = build(changes)
-    assert intervals == Intervals((number, number + 1) for number in sorted(model, reverse=True))
+    assert intervals == IntervalSet((number, number + 1) for number in sorted(model, reverse=True))
 
 
 @pytest.mark.slow
@@ -72,5 +72,5 @@ def test_condensed_intervals_contain_all_members(changes: list[tuple[bool, tuple
 
 
 def test_condensing_closes_the_smallest_gaps() -> None:
-    intervals = Intervals([(0, 2), (9, 10), (12, 13), (14, 15)])
+    intervals = IntervalSet([(0, 2), (9, 10), (12, 13), (14, 15)])
     assert intervals.coalesce(2) == ((0, 2), (9, 15))

@@ -94,7 +94,7 @@ async def test_errors_of_the_core_are_raised(autojump_clock: MockClock) -> None:
         with pytest.raises(LocalError, match="does not lie in the range"):
             await rig.service.allocate("c", ip_network("192.0.2.0/24"))
         with pytest.raises(LocalError, match="this peer itself"):
-            await rig.service.takeover(peer(1))
+            await rig.service.take_over_ranges(peer(1))
 
 
 async def test_answer_waits_for_the_disk(autojump_clock: MockClock) -> None:

@@ -7,7 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.unit.ipam.cluster import RANGE, peer
 from weave.ipam.blocks import AllocationRange, Block, blocks_between
-from weave.ipam.ring import Range, Segment
+from weave.ipam.ring import Range, RingSegment
 from weave.ipam.space import AddressPool, Allocation
 from weave.names import PeerName
 
@@ -18,9 +18,9 @@ BOUNDS = st.tuples(st.integers(0, SIZE), st.integers(0, SIZE)).map(lambda pair: 
 HOLD_S = 30.0
 
 
-def segments(bounds: list[tuple[int, int]]) -> list[Segment]:
+def segments(bounds: list[tuple[int, int]]) -> list[RingSegment]:
     blocks = [block for start, end in bounds for block in blocks_between(start, end)]
-    return [Segment(block.start, block.end, Range(block, peer(1), 1, peer(2))) for block in blocks]
+    return [RingSegment(block.start, block.end, Range(block, peer(1), 1, peer(2))) for block in blocks]
 
 
 class SpaceMachine(RuleBasedStateMachine):
@@ -56,7 +56,7 @@ class SpaceMachine(RuleBasedStateMachine):
     @rule(low=ADDRESSES, ident=st.sampled_from("abc"))
     def take_lowest(self, low: int, ident: str) -> None:
         found = self.space.next_free(low, BASE + SIZE)
-        assert found == self.space.free.first(low, BASE + SIZE)
+        assert found == self.space.free.lowest_between(low, BASE + SIZE)
         if found is not None:
             self.take(found, ident)
 
@@ -100,7 +100,7 @@ class SpaceMachine(RuleBasedStateMachine):
     @rule(seconds=st.sampled_from((1.0, 10.0, 40.0)))
     def wait(self, seconds: float) -> None:
         self.now += seconds
-        self.space.expire(self.now)
+        self.space.free_expired_exclusions(self.now)
         self.held = {address: until for address, until in self.held.items() if until > self.now}
         self.quarantined = [each for each in self.quarantined if each[0] > self.now]
         self.suspect = [each for each in self.suspect if each[0] > self.now]
@@ -127,7 +127,7 @@ class SpaceMachine(RuleBasedStateMachine):
     def last_resort_is_what_was_freed_first_then_what_is_reserved(self) -> None:
         found = self.space.fallback_address(BASE, BASE + SIZE)
         if self.space.free.total:
-            assert found == self.space.free.first(BASE, BASE + SIZE)
+            assert found == self.space.free.lowest_between(BASE, BASE + SIZE)
             return
         local = self.owned - self.elsewhere()
         held = [(until, address) for address, until in self.held.items() if address in local]
@@ -175,10 +175,10 @@ def test_freed_address_is_held_before_it_is_free_again() -> None:
     space.set_owned_segments(segments([(BASE, BASE + 2)]))
     space.allocate(BASE, Allocation("a", 24))
     space.release(BASE, until=30.0)
-    assert space.free.first(BASE, BASE + 2) == BASE + 1
+    assert space.free.lowest_between(BASE, BASE + 2) == BASE + 1
     assert space.deadline() == 30.0
-    assert space.expire(30.0)
-    assert space.free.first(BASE, BASE + 2) == BASE
+    assert space.free_expired_exclusions(30.0)
+    assert space.free.lowest_between(BASE, BASE + 2) == BASE
 
 
 @pytest.mark.parametrize("writer", [peer(1), peer(2)], ids=["by us", "by who gave it to us"])
@@ -188,7 +188,7 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
 ) -> None:
     space = AddressPool()
     taken = Range(Block(BASE, 4), peer(1), 101, writer)
-    space.set_owned_segments([Segment(BASE, BASE + 4, taken, takeover_count=1), *segments([(BASE + 4, BASE + 6)])])
+    space.set_owned_segments([RingSegment(BASE, BASE + 4, taken, takeover_count=1), *segments([(BASE + 4, BASE + 6)])])
     given = []
     for choose in (space.next_free, space.fallback_address):
         while (address := choose(BASE, BASE + SIZE, from_top=from_top)) is not None:
@@ -199,7 +199,9 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
 
 def test_second_takeover_reverses_the_allocation_direction_again() -> None:
     space = AddressPool()
-    space.set_owned_segments([Segment(BASE, BASE + 4, Range(Block(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)])
+    space.set_owned_segments(
+        [RingSegment(BASE, BASE + 4, Range(Block(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)]
+    )
     assert space.next_free(BASE, BASE + SIZE) is None
     assert space.fallback_address(BASE, BASE + SIZE) == BASE
 

@@ -8,24 +8,24 @@ from tests.unit.ipam.scenes import core_of, seeded, wait
 from tests.unit.ipam.test_status import two
 from weave.ipam.bootstrap.modes import Observer
 from weave.ipam.core import IpamCore
-from weave.ipam.encoding.messages import DenialReason, DenySpace, encode
+from weave.ipam.encoding.messages import DenySpace, SpaceDenialReason, encode
 from weave.ipam.limits import SPACE_BACKOFF_MAX_S
-from weave.ipam.requests.space_requests import SpaceRequests
+from weave.ipam.requests.space_requests import SpaceRequester
 from weave.names import PeerName
 
 BOUNDS = (0, 256)
 A, B = peer(1), peer(2)
 
 
-def searching() -> SpaceRequests:
-    requests = SpaceRequests(Random(1))
+def searching() -> SpaceRequester:
+    requests = SpaceRequester(Random(1))
     requests.set_needed_intervals([BOUNDS])
     return requests
 
 
-def query(requests: SpaceRequests, owner: PeerName, now: float = 0.0) -> int:
+def query(requests: SpaceRequester, owner: PeerName, now: float = 0.0) -> int:
     """Send a request to the only owner that has free space, and return the nonce."""
-    [step] = requests.step(lambda _: {owner: 1.0}, now)
+    [step] = requests.advance_searches(lambda _: {owner: 1.0}, now)
     assert step.query is not None
     return step.query.nonce
 
@@ -56,7 +56,7 @@ def test_a_grant_makes_earlier_denials_obsolete() -> None:
 def test_a_peer_that_has_denied_is_awaited_again_only_if_it_may_have_free_space() -> None:
     requests = searching()
     requests.record_reply(A, query(requests, A), granted=False)
-    requests.step(lambda _: {A: 1.0}, 0.0)
+    requests.advance_searches(lambda _: {A: 1.0}, 0.0)
     nonce = query(requests, A, SPACE_BACKOFF_MAX_S)
     assert requests.awaited_peers() == set()
     requests.record_reply(A, nonce, granted=False)
@@ -65,15 +65,20 @@ def test_a_peer_that_has_denied_is_awaited_again_only_if_it_may_have_free_space(
     assert requests.awaited_peers() == {A}
 
 
-def denied(reason: DenialReason) -> IpamCore:
+def denied(reason: SpaceDenialReason) -> IpamCore:
     """Return an allocator whose only request for space in the other peer's half was denied."""
     core = two()
     core.allocate(1, "c", ip_network("10.32.0.128/25"), 0.0)
     assert core._member is not None
     [(_, nonce)] = core._member.space_requests._sent
-    core.message(B, encode(core.address_range, core._member.ownership.initial.ring_id, DenySpace(nonce, reason)), 0.0)
+    core.handle_unicast(
+        B, encode(core.address_range, core._member.ownership.initial.ring_id, DenySpace(nonce, reason)), 0.0
+    )
     return core
 
 
 def test_a_peer_that_postpones_its_answer_is_still_awaited() -> None:
-    assert (denied(DenialReason.NONE_FREE).view().awaited, denied(DenialReason.LATER).view().awaited) == ((), ("h2",))
+    assert (denied(SpaceDenialReason.NONE_FREE).view().awaited, denied(SpaceDenialReason.LATER).view().awaited) == (
+        (),
+        ("h2",),
+    )

@@ -103,7 +103,7 @@ def test_malformed_entries_are_dropped_individually_and_counted() -> None:
     assert core.refused == {MALFORMED_ENTRY: 2}
     assert core.ownership is not None
     assert core.ownership.ring.range_at(good.start).owner == peer(3)
-    assert core.message(peer(2), b"\xc1", 1.0) == []
+    assert core.handle_unicast(peer(2), b"\xc1", 1.0) == []
     assert core.refused[MALFORMED_MESSAGE] == 1
 
 
@@ -111,7 +111,9 @@ def test_unsolicited_grant_is_ignored() -> None:
     core = two()
     assert core.ownership is not None
     given = Range(Block(core.address_range.start + 128, 128), peer(1), 9, peer(2))
-    core.message(peer(2), encode(core.address_range, core.ownership.initial.ring_id, GrantSpace(7, (given,))), 1.0)
+    core.handle_unicast(
+        peer(2), encode(core.address_range, core.ownership.initial.ring_id, GrantSpace(7, (given,))), 1.0
+    )
     assert core.refused == {UNSOLICITED: 1}
     assert core.ownership.address_count_of(peer(1)) == 128
 

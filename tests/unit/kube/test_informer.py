@@ -66,9 +66,9 @@ async def test_object_that_the_parser_skips_counts_as_deleted():
 async def test_index_follows_moves_and_deletions():
     informer = Informer(keep_unparsed, index=node_of)
     await informer.apply([Upsert("b", pod("b")), Upsert("a", pod("a"))])
-    assert informer.lookup("n1") == [pod("a"), pod("b")]
+    assert informer.lookup_by_index("n1") == [pod("a"), pod("b")]
     await informer.apply([Upsert("a", pod("a", 2, "n2")), ObjectDeleted("b")])
-    assert (informer.lookup("n1"), informer.lookup("n2")) == ([], [pod("a", 2, "n2")])
+    assert (informer.lookup_by_index("n1"), informer.lookup_by_index("n2")) == ([], [pod("a", 2, "n2")])
 
 
 class FakeApi:

@@ -13,7 +13,7 @@ from weave.kube.node.join import (
     RetryJoin,
     SavedMembership,
     StartRouter,
-    WriteRecord,
+    WriteClusterRecord,
     decide_join_step,
 )
 from weave.kube.node.membership import add_member, claim_leaving_member, create_record, finalize_ipam_seed
@@ -42,10 +42,10 @@ def saved_member(record):
 
 def test_first_node_creates_and_seals_the_record_then_starts():
     first = decide_join_step(situation())
-    assert isinstance(first, WriteRecord)
+    assert isinstance(first, WriteClusterRecord)
     assert first.adds_local_peer
     second = decide_join_step(situation(record=first.record, is_registered=True))
-    assert second == WriteRecord(finalize_ipam_seed(first.record, {"np"}), adds_local_peer=False)
+    assert second == WriteClusterRecord(finalize_ipam_seed(first.record, {"np"}), adds_local_peer=False)
     assert decide_join_step(situation(record=second.record, is_registered=True)) == StartRouter(("p",))
 
 
@@ -53,7 +53,7 @@ def test_nodes_wait_for_each_other_but_not_for_long():
     record = record_of("p", sealed=False)
     here = situation(record=record, nodes={"np", "nq"}, is_registered=True)
     assert isinstance(decide_join_step(here), RetryJoin)
-    assert decide_join_step(replace(here, waited_s=limits.BOOTSTRAP_WAIT_S)) == WriteRecord(
+    assert decide_join_step(replace(here, waited_s=limits.BOOTSTRAP_WAIT_S)) == WriteClusterRecord(
         finalize_ipam_seed(record, {"np"}), adds_local_peer=False
     )
 
@@ -64,21 +64,23 @@ def test_range_that_overlaps_services_is_refused_only_for_a_new_cluster():
     assert decide_join_step(situation(record=record_of("q", sealed=False), **fault)) == RefuseJoin("no")
     record = record_of("p", "q")
     assert decide_join_step(situation(record=record, is_registered=True, **fault)) == StartRouter(record.seed)
-    assert isinstance(decide_join_step(situation(saved_membership=saved_member(record), **fault)), WriteRecord), (
-        "the record was lost"
-    )
+    assert isinstance(
+        decide_join_step(situation(saved_membership=saved_member(record), **fault)), WriteClusterRecord
+    ), "the record was lost"
 
 
 def test_later_node_joins_the_division_of_the_first():
     record = record_of("q")
     joined = decide_join_step(situation(record=record))
-    assert joined == WriteRecord(add_member(record, "p", "np"), adds_local_peer=True)
+    assert joined == WriteClusterRecord(add_member(record, "p", "np"), adds_local_peer=True)
     assert decide_join_step(situation(record=joined.record, is_registered=True)) == StartRouter(("q",))
 
 
 def test_restart_is_entered_before_the_router_starts():
     record = record_of("p", "q")
-    assert isinstance(decide_join_step(situation(record=record, saved_membership=saved_member(record))), WriteRecord)
+    assert isinstance(
+        decide_join_step(situation(record=record, saved_membership=saved_member(record))), WriteClusterRecord
+    )
 
 
 def test_node_that_was_removed_steps_back():
@@ -120,7 +122,7 @@ def test_lost_record_is_restored_from_the_note():
 def test_member_joins_a_record_that_another_restored():
     old = record_of("p", "q")
     restored = replace(old, record_id="restored", members={"q": old.members["q"]})
-    expected = WriteRecord(add_member(restored, "p", "np"), adds_local_peer=True)
+    expected = WriteClusterRecord(add_member(restored, "p", "np"), adds_local_peer=True)
     assert decide_join_step(situation(record=restored, saved_membership=saved_member(old))) == expected
 
 
@@ -165,7 +167,7 @@ def test_one_ring_however_nodes_start_and_crash(seed):
                     f"b{name}",
                 )
             )
-            if isinstance(verdict, WriteRecord) and version == shared["version"]:
+            if isinstance(verdict, WriteClusterRecord) and version == shared["version"]:
                 shared.update(record=verdict.record, version=version + 1)
                 mine["registered"] |= verdict.adds_local_peer
             elif isinstance(verdict, StartRouter):
@@ -195,7 +197,7 @@ def test_nodes_that_start_together_all_come_to_run(peers):
                 )
             )
             match verdict:
-                case WriteRecord(written, registers):
+                case WriteClusterRecord(written, registers):
                     record = written
                     registered |= {name} if registers else set()
                 case StartRouter(seed):

@@ -147,7 +147,7 @@ def test_the_proxy_may_have_a_pod_of_its_own(pod):
     [own] = [each for each in pod["containers"] if each["name"] == apart["name"]]
     assert {**apart, "volumeMounts": apart["volumeMounts"][:1]} == own
     assert all(other[field] == pod[field] for field in ("hostNetwork", "hostPID", "priorityClassName"))
-    assert parse_controller_options(own["command"][1:], {}).http_proxy == "only"
+    assert parse_controller_options(own["command"][1:], {}).http_proxy_mode == "only"
 
 
 def test_probes_that_start_a_process_have_time_for_it(pod):
@@ -245,7 +245,7 @@ def test_on_rke2_pods_are_not_in_the_range_of_services():
     found = yaml.safe_load((DEPLOY / "overlays" / "rke2" / "kustomization.yaml").read_text())
     [patch] = found["patches"]
     environ = {**yaml.safe_load(patch["patch"])["data"], "NODE_NAME": "n1", "KUBERNETES_SERVICE_HOST": "10.43.0.1"}
-    assert not parse_options(["router"], environ).range_error
+    assert not parse_options(["router"], environ).pod_range_conflict_error
 
 
 def test_k3s_overlay_sets_the_pod_range_and_cni_directories():

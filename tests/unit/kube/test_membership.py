@@ -3,8 +3,8 @@ import pytest
 from weave.errors import RemoteError
 from weave.kube import limits
 from weave.kube.node.membership import (
+    ClusterMember,
     LeavingMember,
-    Member,
     add_member,
     claim_leaving_member,
     create_record,
@@ -31,14 +31,14 @@ def test_record_survives_being_written():
 
 def test_every_start_changes_the_record():
     record = three()
-    assert add_member(record, "p1", "n1").members["p1"] == Member("n1", 2)
+    assert add_member(record, "p1", "n1").members["p1"] == ClusterMember("n1", 2)
 
 
 def test_peer_that_ran_on_the_node_before_is_leaving():
     record = add_member(three(), "new", "n2")
     assert "p2" not in record.members
     assert record.leaving == {"p2": LeavingMember("n2", "", 0)}
-    assert record.members["new"] == Member("n2", 1)
+    assert record.members["new"] == ClusterMember("n2", 1)
 
 
 def test_division_is_among_members_whose_nodes_are_there():

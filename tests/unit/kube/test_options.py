@@ -116,11 +116,11 @@ def test_router_accepts_a_second_password_where_there_is_one(tmp_path):
 )
 def test_range_with_services_in_it_is_noticed_and_another_one_named(service, range_, taken):
     environ = {**NODE, "KUBERNETES_SERVICE_HOST": service, "IPALLOC_RANGE": range_}
-    fault = parse_options(["router"], environ).range_error
+    fault = parse_options(["router"], environ).pod_range_conflict_error
     assert bool(fault) is taken
     if taken:
         proposed = re.search(r'"IPALLOC_RANGE": "([^"]+)"', fault)[1]
-        assert not parse_options(["router"], {**environ, "IPALLOC_RANGE": proposed}).range_error
+        assert not parse_options(["router"], {**environ, "IPALLOC_RANGE": proposed}).pod_range_conflict_error
 
 
 @pytest.mark.parametrize(

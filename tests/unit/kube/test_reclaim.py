@@ -14,11 +14,11 @@ from weave.kube.node.membership import (
 )
 from weave.kube.node.reclaim import (
     ClaimPeerRanges,
-    Idle,
     LocalPeerRemoved,
     Reclaimer,
     RejoinCluster,
     TakeOverPeerRanges,
+    WaitForClusterChange,
 )
 
 NO_PEERS = frozenset()
@@ -33,19 +33,21 @@ def cluster(*peers):
 
 def test_deleted_node_is_claimed_taken_over_and_removed():
     record, agent = cluster("a", "b"), Reclaimer("a", "b")
-    assert agent.next_step(record, {"na", "nb"}, NO_PEERS, 0.0) == Idle(limits.POLL_RECORD_S)
+    assert agent.next_step(record, {"na", "nb"}, NO_PEERS, 0.0) == WaitForClusterChange(limits.POLL_RECORD_S)
     assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("b", "nb")
     record = claim_leaving_member(record, "b", "a")
     agent.record_claim("b", 1.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, 2.0) == TakeOverPeerRanges("b")
-    assert isinstance(agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 3.0), Idle)
+    assert isinstance(agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 3.0), WaitForClusterChange)
 
 
 def test_deleted_node_keeps_its_addresses_while_it_is_reachable():
     record, agent, other = cluster("a", "b", "c"), Reclaimer("a", "b"), Reclaimer("b", "b")
     assert agent.deleted_peers(record, {"na", "nc"}) == {"b": "nb"}
-    assert isinstance(agent.next_step(record, {"na", "nc"}, {"b"}, 0.0), Idle)
-    assert isinstance(other.next_step(record, {"na", "nb", "nc"}, NO_PEERS, 1.0), Idle)  # it is no outcast
+    assert isinstance(agent.next_step(record, {"na", "nc"}, {"b"}, 0.0), WaitForClusterChange)
+    assert isinstance(
+        other.next_step(record, {"na", "nb", "nc"}, NO_PEERS, 1.0), WaitForClusterChange
+    )  # it is no outcast
     assert agent.next_step(record, {"na"}, {"b"}, 2.0) == ClaimPeerRanges("c", "nc")  # and others do not wait for it
     assert agent.next_step(record, {"na", "nc"}, NO_PEERS, 60.0) == ClaimPeerRanges("b", "nb")
 
@@ -53,10 +55,10 @@ def test_deleted_node_keeps_its_addresses_while_it_is_reachable():
 def test_claim_of_another_agent_is_respected_until_it_stalls():
     record, agent = claim_leaving_member(cluster("a", "b", "c"), "c", "b"), Reclaimer("a", "b")
     nodes = {"na", "nb"}
-    assert isinstance(agent.next_step(record, nodes, NO_PEERS, 0.0), Idle)
-    assert isinstance(agent.next_step(record, nodes, NO_PEERS, limits.LEASE_S - 1), Idle)
+    assert isinstance(agent.next_step(record, nodes, NO_PEERS, 0.0), WaitForClusterChange)
+    assert isinstance(agent.next_step(record, nodes, NO_PEERS, limits.LEASE_S - 1), WaitForClusterChange)
     moved = claim_leaving_member(record, "c", "b")
-    assert isinstance(agent.next_step(moved, nodes, NO_PEERS, limits.LEASE_S), Idle)
+    assert isinstance(agent.next_step(moved, nodes, NO_PEERS, limits.LEASE_S), WaitForClusterChange)
     assert agent.next_step(moved, nodes, NO_PEERS, 2 * limits.LEASE_S) == ClaimPeerRanges("c", "")
 
 
@@ -83,13 +85,13 @@ def test_peer_that_is_reachable_is_tried_again_later():
     agent.record_claim("b", 0.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == TakeOverPeerRanges("b")
     agent.postpone_takeover("b", 1.0)
-    assert isinstance(agent.next_step(record, {"na"}, NO_PEERS, 2.0), Idle)
+    assert isinstance(agent.next_step(record, {"na"}, NO_PEERS, 2.0), WaitForClusterChange)
     assert agent.next_step(record, {"na"}, NO_PEERS, 2.0 + limits.REFUSED_RETRY_S) == ClaimPeerRanges("b", "")
 
 
 def test_agent_never_reclaims_itself_and_detects_its_removal():
     record, agent = cluster("a", "b"), Reclaimer("a", "b")
-    assert isinstance(agent.next_step(record, {"nb"}, NO_PEERS, 0.0), Idle)
+    assert isinstance(agent.next_step(record, {"nb"}, NO_PEERS, 0.0), WaitForClusterChange)
     assert agent.next_step(claim_leaving_member(record, "a", "b"), {"nb"}, NO_PEERS, 0.0) == LocalPeerRemoved()
 
 

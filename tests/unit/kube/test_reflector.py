@@ -17,7 +17,7 @@ from weave.kube.reflector import (
     Reflector,
     ResourceVersionCheck,
     Upsert,
-    Wait,
+    WaitUntil,
     WatchHealth,
     WatchRequest,
 )
@@ -154,7 +154,7 @@ def test_resource_version_rollback_causes_a_relist():
 
 
 @pytest.mark.parametrize(
-    ("answer", "step"), [({}, Wait), (page(version="v-9"), ListRequest), (page(version="9"), WatchRequest)]
+    ("answer", "step"), [({}, WaitUntil), (page(version="v-9"), ListRequest), (page(version="9"), WatchRequest)]
 )
 def test_comparison_needs_a_version(answer, step):
     made = following()
@@ -203,7 +203,7 @@ def test_server_that_calls_everything_outdated_is_not_hammered():
                 made.handle_page(page(), now)
             case WatchRequest():
                 made.handle_failure(failure(410), now)
-            case Wait(until):
+            case WaitUntil(until):
                 now = until
                 made.end_backoff()
     assert asked < 15
@@ -314,7 +314,7 @@ def test_denial_is_reported_once_and_retried_slowly(status):
 def test_kind_that_is_not_installed_counts_as_empty_and_is_polled():
     made = machine(may_be_absent=True)
     assert deltas(made.handle_failure(failure(404), 0.0)) == [InitialListDone()]
-    assert isinstance(made.next_action, Wait)
+    assert isinstance(made.next_action, WaitUntil)
     made.end_backoff()
     assert deltas(made.handle_failure(failure(404), 60.0)) == []
     made.end_backoff()
@@ -347,7 +347,7 @@ def after_outage(made, outage_s, starting_s, says):
     made.handle_watch_closed(now)
     while now < 1000.0:
         action = made.next_action
-        if isinstance(action, Wait):
+        if isinstance(action, WaitUntil):
             now = action.until
             made.end_backoff()
         elif now < ends:
@@ -396,7 +396,7 @@ def test_server_restored_from_a_backup_is_believed():
     made.handle_failure(failure(504), 0.0)
     made.end_backoff()
     made.handle_failure(failure(410), 0.0)
-    if isinstance(made.next_action, Wait):
+    if isinstance(made.next_action, WaitUntil):
         made.end_backoff()
     assert deltas(made.handle_page(page(thing("a", 5), version="6"), 1.0)) == [
         Upsert("x/a", thing("a", 5)),
@@ -419,7 +419,7 @@ def test_pages_that_are_too_large_are_asked_for_in_smaller_ones():
 def test_invalid_list_is_retried(answer):
     made = machine()
     assert InitialListDone() not in made.handle_page(answer, 0.0)
-    assert isinstance(made.next_action, Wait)
+    assert isinstance(made.next_action, WaitUntil)
 
 
 # --- a server that misbehaves -------------------------------------------------------------------------------------
@@ -465,7 +465,7 @@ def play(server, made, follower, is_flaky, now):
 
     action = made.next_action
     match action:
-        case Wait(until):
+        case WaitUntil(until):
             made.end_backoff()
             return max(now, until)
         case ListRequest():

@@ -13,7 +13,7 @@ from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.node import registration
 from weave.kube.node.options import parse_options
-from weave.kube.node.registration import register
+from weave.kube.node.registration import register_node
 from weave.kube.node.state_file import load_membership
 
 
@@ -40,7 +40,7 @@ async def test_nodes_that_start_together_and_one_that_comes_later_get_one_divisi
     cluster.add_node("n2", "192.0.2.2")
 
     async def reconcile(client, node):
-        seeds[node] = await register(options_for(tmp_path, node), client)
+        seeds[node] = await register_node(options_for(tmp_path, node), client)
 
     async with asking(cluster) as client:
         async with trio.open_nursery() as nursery:
@@ -60,13 +60,13 @@ async def test_member_starts_without_the_api_server_and_a_new_node_waits(tmp_pat
     cluster.add_node("n1", "192.0.2.1")
 
     async with asking(cluster) as client:
-        seed = await register(options_for(tmp_path, "n1"), client)
+        seed = await register_node(options_for(tmp_path, "n1"), client)
         cluster.is_down = True
         monkeypatch.setattr(limits, "OFFLINE_START_S", 0.0)
-        assert await register(options_for(tmp_path, "n1"), client) == seed
+        assert await register_node(options_for(tmp_path, "n1"), client) == seed
         asked = len(cluster.asked)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(register, options_for(tmp_path, "n2"), client)
+            nursery.start_soon(register_node, options_for(tmp_path, "n2"), client)
             await until(lambda: len(cluster.asked) > asked + 3)
             nursery.cancel_scope.cancel()
         assert load_membership(tmp_path / "n2").seed == ()
@@ -80,8 +80,8 @@ async def test_state_of_another_router_and_another_range_are_for_a_person_to_dec
     (tmp_path / "n2" / "weave.db").touch()
 
     async with asking(cluster) as client:
-        await register(options_for(tmp_path, "n1"), client)
+        await register_node(options_for(tmp_path, "n1"), client)
         with pytest.raises(LocalError, match="weave reset"):
-            await register(options_for(tmp_path, "n2"), client)
+            await register_node(options_for(tmp_path, "n2"), client)
         with pytest.raises(LocalError, match="same range"):
-            await register(options_for(tmp_path, "n1", IPALLOC_RANGE="10.40.0.0/16"), client)
+            await register_node(options_for(tmp_path, "n1", IPALLOC_RANGE="10.40.0.0/16"), client)

@@ -1,6 +1,6 @@
 import pytest
 
-from weave.lab.names import lab_of, namespace
+from weave.lab.names import lab_of_netns, namespace
 
 
 @pytest.mark.parametrize(
@@ -16,9 +16,9 @@ from weave.lab.names import lab_of, namespace
     ],
 )
 def test_a_namespace_name_identifies_its_lab(lab: str, parts: tuple[str, ...]) -> None:
-    assert lab_of(namespace(lab, *parts)) == lab
+    assert lab_of_netns(namespace(lab, *parts)) == lab
 
 
 @pytest.mark.parametrize("netns", ["blue", "weavelab-", "weavelab-demo", "weavelab-demo-x1"])
 def test_other_namespaces_belong_to_no_lab(netns: str) -> None:
-    assert lab_of(netns) is None
+    assert lab_of_netns(netns) is None

@@ -130,7 +130,7 @@ class Wiring:
         return a, b
 
     def _up(self, peer: Peer, conn: int, other: Peer, address: str, *, outbound: bool) -> None:
-        effects = peer.core.connection_up(
+        effects = peer.core.on_connection_up(
             conn, other.remote, address=address, outbound=outbound, target=None, now=self.now
         )
         self.do(peer, effects)
@@ -216,4 +216,4 @@ class Wiring:
 
 
 def roots(peer: Peer) -> dict[str, str]:
-    return {view.channel: view.root_hash for view in peer.core.counters()}
+    return {view.channel: view.root_hash for view in peer.core.channel_counters()}

@@ -14,7 +14,7 @@ from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
-from weave.mesh.service import MeshService, ServiceConfig
+from weave.mesh.service import MeshService, MeshServiceConfig
 
 _issued_ports: set[int] = set()
 
@@ -59,7 +59,7 @@ def make_service(
     return MeshService(
         identity,
         core,
-        ServiceConfig(
+        MeshServiceConfig(
             listen=ip_address("127.0.0.1"), port=port, psks=(psk,), nickname=nickname, uid=uid, trusted_subnets=()
         ),
         gate,

@@ -6,30 +6,30 @@ from tests.sim.fakes import FakeSigner, identity_of
 from tests.unit.mesh.fixtures import name
 from weave.errors import LocalError
 from weave.mesh import limits
-from weave.mesh.gossip.author import EntryWriter, WriteResult
-from weave.mesh.gossip.channel import Channel
+from weave.mesh.gossip.author import EntryWriter, EntryWriteResult
+from weave.mesh.gossip.channel import GossipChannel
 from weave.mesh.gossip.entries import MIN_VERSION_KEY
 
 
-def author_of(channel: Channel, incarnation: int = 1) -> EntryWriter:
+def author_of(channel: GossipChannel, incarnation: int = 1) -> EntryWriter:
     return EntryWriter(name(1), channel, FakeSigner(identity_of(name(1))), incarnation)
 
 
 def test_versions_increase_and_start_with_the_incarnation() -> None:
-    author = author_of(Channel("dns"), incarnation=7)
+    author = author_of(GossipChannel("dns"), incarnation=7)
     versions = [each.version for key in (b"a", b"b", b"a2") for each in author.write(key, b"v").entries]
     assert versions == [(7 << 32) + n for n in (1, 2, 3)]
 
 
 def test_writing_the_same_again_spreads_nothing() -> None:
-    author = author_of(Channel("dns"))
+    author = author_of(GossipChannel("dns"))
     author.write(b"a", b"v")
-    assert author.write(b"a", b"v") == WriteResult()
-    assert author.write(b"never there", None) == WriteResult()
+    assert author.write(b"a", b"v") == EntryWriteResult()
+    assert author.write(b"never there", None) == EntryWriteResult()
 
 
 def test_tombstones_are_bounded_by_raising_the_floor() -> None:
-    channel = Channel("dns")
+    channel = GossipChannel("dns")
     author = author_of(channel)
     author.write(b"stays", b"v")
     spread = 0
@@ -44,31 +44,31 @@ def test_tombstones_are_bounded_by_raising_the_floor() -> None:
 
 
 def test_replica_follows_a_raised_floor_without_a_gap() -> None:
-    here, there = Channel("dns"), Channel("dns")
+    here, there = GossipChannel("dns"), GossipChannel("dns")
     author = author_of(here)
     for each in author.write(b"stays", b"v").entries:
         there.put(each)
-    reported = [change for each in author.raise_min_version().entries for change in there.put(each).changes]
+    reported = [change for each in author.purge_tombstones().entries for change in there.put(each).changes]
     assert reported == []
     assert there.entries_of(name(1)) == here.entries_of(name(1))
 
 
 def test_sweep_removes_entries_of_previous_processes_only() -> None:
-    replica = Channel("dns")
-    for each in author_of(Channel("dns"), incarnation=1).write(b"old", b"v").entries:
+    replica = GossipChannel("dns")
+    for each in author_of(GossipChannel("dns"), incarnation=1).write(b"old", b"v").entries:
         replica.put(each)
-    author = author_of(Channel("dns"), incarnation=2)
+    author = author_of(GossipChannel("dns"), incarnation=2)
     for each in [*author.write(b"new", b"v").entries, *author.delete_stale_entries().entries]:
         replica.put(each)
     assert [change.key for change in replica.live_entries_as_changes()] == [b"new"]
-    assert author.delete_stale_entries() == WriteResult()
+    assert author.delete_stale_entries() == EntryWriteResult()
 
 
 def test_entries_are_rewritten_above_foreign_versions() -> None:
-    author = author_of(Channel("dns"))
+    author = author_of(GossipChannel("dns"))
     author.write(b"mine", b"v")
     author.bump_incarnation(9 << 32)
-    updates = author.raise_min_version().entries
+    updates = author.purge_tombstones().entries
     assert [each.key for each in updates] == [b"mine", MIN_VERSION_KEY]
     assert all(each.version > 9 << 32 for each in updates)
 
@@ -79,12 +79,12 @@ def test_entries_are_rewritten_above_foreign_versions() -> None:
 )
 def test_invalid_entry_is_rejected_locally(key: bytes, value: bytes) -> None:
     with pytest.raises(LocalError):
-        author_of(Channel("dns")).write(key, value)
+        author_of(GossipChannel("dns")).write(key, value)
 
 
 def test_entries_over_the_limit_are_rejected_locally(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_ENTRIES_PER_OWNER", 2)
-    author = author_of(Channel("dns"))
+    author = author_of(GossipChannel("dns"))
     author.write(b"a", b"v")
     author.write(b"b", b"v")
     with pytest.raises(LocalError):
@@ -94,7 +94,7 @@ def test_entries_over_the_limit_are_rejected_locally(monkeypatch: pytest.MonkeyP
 
 def test_withdrawn_entries_free_the_quota() -> None:
     """Many names live at once, and some come and go for ever."""
-    channel = Channel("dns")
+    channel = GossipChannel("dns")
     author = author_of(channel)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "MAX_ENTRIES_PER_OWNER", 400)
@@ -109,9 +109,9 @@ def test_withdrawn_entries_free_the_quota() -> None:
 
 
 def test_keys_that_a_floor_removed_are_named() -> None:
-    channel = Channel("dns")
+    channel = GossipChannel("dns")
     author = author_of(channel)
     author.write(b"stays", b"v")
     author.write(b"gone", b"v")
     author.write(b"gone", None)
-    assert author.raise_min_version().dropped_keys == (b"gone",)
+    assert author.purge_tombstones().dropped_keys == (b"gone",)

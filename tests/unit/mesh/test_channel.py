@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from tests.unit.mesh.fixtures import entry, name
 from weave.mesh import limits
-from weave.mesh.gossip.channel import Channel
+from weave.mesh.gossip.channel import GossipChannel
 from weave.mesh.gossip.entries import MIN_VERSION_KEY, GossipEntry
 
 ALL_PEERS = frozenset(map(name, range(4)))
@@ -24,8 +24,8 @@ def entries() -> st.SearchStrategy[GossipEntry]:
     return st.one_of(plain, plain, floors)
 
 
-def merged(*parts: list[GossipEntry]) -> Channel:
-    channel = Channel("dns")
+def merged(*parts: list[GossipEntry]) -> GossipChannel:
+    channel = GossipChannel("dns")
     channel.set_replicated_owners(ALL_PEERS)
     for part in parts:
         for each in part:
@@ -33,7 +33,7 @@ def merged(*parts: list[GossipEntry]) -> Channel:
     return channel
 
 
-def state(channel: Channel) -> dict[object, object]:
+def state(channel: GossipChannel) -> dict[object, object]:
     return {
         (owner, key): (held.version, held.value)
         for owner, owned in channel.owners.items()
@@ -103,7 +103,7 @@ def test_hashes_equal_those_computed_from_scratch(parts: list[GossipEntry]) -> N
 def test_is_new_agrees_with_put(parts: list[GossipEntry]) -> None:
     channel = merged()
     for each in parts:
-        assert channel.is_new(each) == channel.put(each).is_new
+        assert channel.is_newer_than_replica(each) == channel.put(each).is_new
 
 
 def test_higher_version_wins() -> None:
@@ -162,7 +162,7 @@ def test_unreachable_owners_are_not_hashed_but_kept() -> None:
 
 
 def test_durable_channel_covers_all_owners() -> None:
-    channel = Channel("ipam", durable=True)
+    channel = GossipChannel("ipam", durable=True)
     channel.put(entry(1, b"a", 3, b"x"))
     channel.set_replicated_owners(frozenset())
     assert [row.owner for row in channel.summaries((1 << 64) - 1)] == [name(1)]
@@ -170,7 +170,7 @@ def test_durable_channel_covers_all_owners() -> None:
 
 def test_forgetting_an_owner_withdraws_what_it_had() -> None:
     channel = merged([entry(1, b"a", 3, b"x"), entry(1, b"b", 4, None), entry(2, b"a", 3, b"x")])
-    assert [change.key for change in channel.forget(name(1))] == [b"a"]
+    assert [change.key for change in channel.forget_peer(name(1))] == [b"a"]
     assert channel.root == merged([entry(2, b"a", 3, b"x")]).root
 
 

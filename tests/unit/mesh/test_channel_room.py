@@ -6,7 +6,7 @@ from tests.unit.mesh.fixtures import entry, name
 from weave.errors import LocalError
 from weave.mesh import limits
 from weave.mesh.gossip.author import EntryWriter
-from weave.mesh.gossip.channel import Channel
+from weave.mesh.gossip.channel import GossipChannel
 
 
 @pytest.fixture(autouse=True)
@@ -14,8 +14,8 @@ def little_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_BYTES_PER_OWNER", 2000)
 
 
-def filled() -> Channel:
-    channel = Channel("dns")
+def filled() -> GossipChannel:
+    channel = GossipChannel("dns")
     for number in range(3):
         assert channel.put(entry(1, b"%d" % number, number + 1, b"x" * 500)).is_new
     return channel
@@ -38,7 +38,7 @@ def test_what_is_withdrawn_makes_room() -> None:
 
 
 def test_entry_over_the_size_quota_is_rejected_locally() -> None:
-    channel = Channel("dns")
+    channel = GossipChannel("dns")
     author = EntryWriter(name(1), channel, Signed(), 1)
     for number in range(3):
         author.write(b"%d" % number, b"x" * 500)

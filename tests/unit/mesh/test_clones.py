@@ -4,14 +4,14 @@ from math import inf
 
 from tests.unit.mesh.fixtures import Wiring, name
 from weave.mesh import limits
-from weave.mesh.clones import Clones
+from weave.mesh.clones import CloneTracker
 from weave.mesh.gossip.own_versions import INCARNATION_BUMP, LocalVersionTracker
 
 THERE = ("10.0.0.9:6783",)
 
 
 def test_a_clone_of_another_peer_is_forgotten_when_it_is_seen_no_more() -> None:
-    clones = Clones()
+    clones = CloneTracker()
     clones.add(name(2), "10.0.0.9:6783", 10.0)
     clones.expire(60.0)
     assert list(clones.cloned_peers()) == [(name(2), "10.0.0.9:6783")]
@@ -20,7 +20,7 @@ def test_a_clone_of_another_peer_is_forgotten_when_it_is_seen_no_more() -> None:
 
 
 def test_a_suspect_is_dialled_for_a_while_and_then_left_alone() -> None:
-    clones = Clones()
+    clones = CloneTracker()
     clones.add_suspect_addresses(THERE, 0.0)
     dialled, now = 0, 0.0
     while (now := clones.deadline(now)) < inf:
@@ -30,7 +30,7 @@ def test_a_suspect_is_dialled_for_a_while_and_then_left_alone() -> None:
 
 
 def test_many_reports_of_a_suspect_cause_few_dials_and_an_empty_one_changes_nothing() -> None:
-    clones = Clones()
+    clones = CloneTracker()
     dialled = 0
     for tenth in range(100):
         clones.add_suspect_addresses(THERE, tenth / 10)
@@ -40,7 +40,7 @@ def test_many_reports_of_a_suspect_cause_few_dials_and_an_empty_one_changes_noth
 
 
 def test_a_clone_that_answered_is_dialled_until_it_has_been_silent_for_long_enough() -> None:
-    clones = Clones()
+    clones = CloneTracker()
     clones.add_suspect_addresses(THERE, 0.0)
     clones.record_local_peer_clone(1.0, has_handshake=True)
     now = 1.0
@@ -56,7 +56,7 @@ def test_a_clone_that_answered_is_dialled_until_it_has_been_silent_for_long_enou
 
 
 def test_unreachable_clone_counts_as_running_for_longer() -> None:
-    clones = Clones()
+    clones = CloneTracker()
     clones.record_local_peer_clone(0.0)
     assert clones.is_local_peer_clone_alive(2 * limits.REASSERT_INTERVAL_MAX_S)
     assert not clones.is_local_peer_clone_alive(limits.CLONE_HIDDEN_S)
@@ -97,9 +97,9 @@ def test_two_machines_that_cannot_reach_each_other_learn_of_each_other_from_a_th
 
 def test_newer_entries_of_a_previous_process_cause_one_bump_and_no_clone_warning() -> None:
     own = LocalVersionTracker(3)
-    assert not own.is_foreign(2 << 32)
+    assert not own.is_foreign_version(2 << 32)
     for version in ((7 << 32) + 5, (9 << 32) + 1, 7 << 32):
-        assert own.is_foreign(version)
+        assert own.is_foreign_version(version)
         assert not own.record_foreign_version(version, 0.0)
     assert own.bump_incarnation(own.bump_due)
     assert own.incarnation == 9 + INCARNATION_BUMP

@@ -299,7 +299,7 @@ def test_entries_of_a_previous_process_stay_until_a_postponed_sweep() -> None:
     wiring.run(1)
     wiring.peers.remove(two)
     reborn = wiring.add(2, incarnation=2, uid=7)
-    reborn.core.schedule_sweep(wiring.now + 20)
+    reborn.core.schedule_stale_gossip_sweep(wiring.now + 20)
     wiring.connect(reborn, one)
     wiring.run(19)
     assert one.delivered("dns")
@@ -358,7 +358,9 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
     wiring, one, two, conn = pair()
     forged = entry(2, b"forged", 99 << 32, b"v", key_id="another key")
     good = write_entry("dns", name(2), b"good", 9 << 32, b"v", FakeSigner(two.me.identity))
-    wiring.inject(one, conn, messages.Delta("dns", (messages.EntryGroup(name(2), two.me.identity, (forged, good)),)))
+    wiring.inject(
+        one, conn, messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(2), two.me.identity, (forged, good)),))
+    )
     assert one.delivered("dns") == {(name(2), b"good"): b"v"}
     assert one.core.rejection_counts["bad signature"] == 1
     assert one.core.connections()
@@ -375,7 +377,7 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
 def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> None:
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(2), b"k", 99 << 32, b"v", FakeSigner(identity))
-    wiring.inject(one, conn, messages.Delta("dns", (messages.EntryGroup(name(2), identity, (forged,)),)))
+    wiring.inject(one, conn, messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(2), identity, (forged,)),)))
     assert one.core.rejection_counts[reason] == 1
     assert one.delivered("dns") == {}
 
@@ -387,14 +389,14 @@ def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> Non
 def test_unknown_owner_must_prove_its_name(identity: bytes, reason: str) -> None:
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(7), b"k", 1 << 32, b"v", FakeSigner(identity))
-    wiring.inject(one, conn, messages.Delta("dns", (messages.EntryGroup(name(7), identity, (forged,)),)))
+    wiring.inject(one, conn, messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(7), identity, (forged,)),)))
     assert one.core.rejection_counts[reason] == 1
 
 
 def test_identity_that_signed_nothing_is_not_held() -> None:
     wiring, one, _, conn = pair()
     forged = GossipEntry(name(9), b"k", 1 << 32, b"v", b"no signature")
-    delta = messages.Delta("dns", (messages.EntryGroup(name(9), identity_of(name(9)), (forged,)),))
+    delta = messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(9), identity_of(name(9)), (forged,)),))
     wiring.inject(one, conn, delta)
     assert one.core.rejection_counts["bad signature"] == 1
     assert one.core.identity_of(name(9)) is None
@@ -416,13 +418,15 @@ def test_identity_of_a_connection_that_came_to_nothing_is_forgotten() -> None:
 def test_entry_of_one_channel_does_not_pass_in_another() -> None:
     wiring, one, two, conn = pair()
     dns = write_entry("dns", name(2), b"k", 9 << 32, b"v", FakeSigner(two.me.identity))
-    wiring.inject(one, conn, messages.Delta("ipam", (messages.EntryGroup(name(2), two.me.identity, (dns,)),)))
+    wiring.inject(
+        one, conn, messages.GossipDelta("ipam", (messages.OwnerEntryGroup(name(2), two.me.identity, (dns,)),))
+    )
     assert one.delivered("ipam") == {}
 
 
 def test_unknown_channels_and_messages_are_skipped() -> None:
     wiring, one, _two, conn = pair()
-    wiring.inject(one, conn, messages.Delta("later", (), None))
+    wiring.inject(one, conn, messages.GossipDelta("later", (), None))
     wiring.inject(one, conn, messages.Digest("later", (0,) * limits.DIGEST_BUCKETS))
     wiring.inject(one, conn, messages.UnknownMessage(99))
     assert one.core.rejection_counts["message of a later version"] == 1
@@ -434,7 +438,9 @@ def test_bad_topology_record_is_refused_and_the_peer_stays() -> None:
     wiring, one, two, conn = pair()
     signer = FakeSigner(two.me.identity)
     bad = write_entry("topology", name(2), b"peer", 9 << 32, b"\xc1", signer)
-    wiring.inject(one, conn, messages.Delta("topology", (messages.EntryGroup(name(2), two.me.identity, (bad,)),)))
+    wiring.inject(
+        one, conn, messages.GossipDelta("topology", (messages.OwnerEntryGroup(name(2), two.me.identity, (bad,)),))
+    )
     assert one.core.rejection_counts["malformed peer record"] == 1
     wiring.run(12)
     assert one.core.is_reachable(name(2))
@@ -524,13 +530,13 @@ def test_hub_publishes_as_many_links_as_others_take(
     for number in range(1, count + 1):
         other = PeerName(f"7a:01:00:00:{number >> 8:02x}:{number & 255:02x}")
         remote = RemotePeer(other, identity_of(other), "h", number, 6783)
-        hub.connection_up(number, remote, address="198.51.100.99:40000", outbound=False, target=None, now=1.0)
+        hub.on_connection_up(number, remote, address="198.51.100.99:40000", outbound=False, target=None, now=1.0)
         hub.handle_message(number, messages.Heartbeat(1, 1, 0, ()), 1.01)
     hub.tick(1.1)
     value = next(each.value for each in hub.entries(topology.CHANNEL) if each.key == topology.LINKS_KEY)
     assert value is not None
     record = topology.decode_links(name(1), value)
-    assert len(record.established) == min(count, most)
+    assert len(record.established_peers) == min(count, most)
     assert {link.address for link in record.links} == ({"198.51.100.99:40000"} if bytes_ > 1000 else {""})
     assert sum(hub.rejection_counts.values()) == (count > most)
 
@@ -548,4 +554,4 @@ def test_links_of_a_hub_fit_at_their_most() -> None:
     )
     value = topology.encode_links(links)
     assert len(value) <= limits.MAX_VALUE_BYTES
-    assert len(topology.decode_links(name(1), value).established) == limits.MAX_LINKS
+    assert len(topology.decode_links(name(1), value).established_peers) == limits.MAX_LINKS

@@ -5,14 +5,14 @@ import pytest
 from tests.unit.mesh.fixtures import Peer, Wiring, name, roots
 from weave.mesh import limits
 from weave.mesh.gossip import rows
-from weave.mesh.messages import Delta
+from weave.mesh.messages import GossipDelta
 from weave.mesh.peers import MeshConfig
 from weave.names import PeerName, peer_name_from_bytes
 
 CONFIG = MeshConfig(
     channels=("ipam", "services"),
     durable_channels=frozenset({"ipam", "services"}),
-    retention={"ipam": lambda entries: {owner for owner, key, _ in entries if key == b"needed"}},
+    retention_by_channel={"ipam": lambda entries: {owner for owner, key, _ in entries if key == b"needed"}},
     discovery=False,
 )
 COLLECTED_S = 200.0
@@ -139,7 +139,7 @@ def test_older_router_cannot_bring_back_peers_beyond_the_limit(monkeypatch: pyte
     wiring.run(5)
     changes, older.sent = len(host.changes), []
     wiring.run(COLLECTED_S)
-    assert any(isinstance(message, Delta) and message.groups for message in older.sent)
+    assert any(isinstance(message, GossipDelta) and message.groups for message in older.sent)
     assert (stored(host), len(host.changes), len(stored(older))) == (set(), changes, 3)
 
 

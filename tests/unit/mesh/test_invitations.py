@@ -15,7 +15,7 @@ from weave.mesh.invitations import (
     make_token,
     token_psk,
 )
-from weave.router.invitation import invitation
+from weave.router.invitation import build_invitation
 from weave.wire import WireError, pack
 
 TOKEN = make_token(bytes(range(TOKEN_BYTES)))
@@ -120,4 +120,4 @@ def test_what_a_later_version_adds_is_ignored():
 
 
 def test_an_invitation_has_the_id_by_which_it_is_listed() -> None:
-    assert list(an_invitation().remaining_s(0)) == [invitation(parse_settings([], {}), (), TOKEN).id]
+    assert list(an_invitation().remaining_s(0)) == [build_invitation(parse_settings([], {}), (), TOKEN).id]

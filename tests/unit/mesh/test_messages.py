@@ -7,10 +7,10 @@ from tests.unit.mesh.fixtures import entry, name
 from weave import wire
 from weave.mesh import limits
 from weave.mesh.messages import (
-    Delta,
-    EntryGroup,
+    GossipDelta,
     Heartbeat,
     Message,
+    OwnerEntryGroup,
     UnknownMessage,
     decode,
     encode,
@@ -78,20 +78,20 @@ def test_malformed_message_is_refused(fields: wire.Plain) -> None:
 
 def test_bad_entry_does_not_cost_the_good_ones_beside_it() -> None:
     good = entry(1, b"k", 3, b"v")
-    fields = wire.unpack(encode(Delta("dns", (EntryGroup(name(1), b"identity", (good,)),))))
+    fields = wire.unpack(encode(GossipDelta("dns", (OwnerEntryGroup(name(1), b"identity", (good,)),))))
     assert isinstance(fields, list)
     fields[2][0][2] += [[b"k", -1, b"v", b"s"], "nonsense", [b"k"], [b"k" * 1000, 1, b"", b""]]
     fields[2].append([b"short", b"identity", []])
     delta = decode(wire.pack(fields))
-    assert isinstance(delta, Delta)
+    assert isinstance(delta, GossipDelta)
     assert delta.groups[0].entries == (good,)
     assert delta.malformed_count == 5
 
 
 def test_oversized_value_is_refused_alone() -> None:
     big = entry(1, b"k", 3, b"v" * (limits.MAX_VALUE_BYTES + 1))
-    delta = decode(encode(Delta("dns", (EntryGroup(name(1), b"identity", (big, entry(1, b"l", 4, b"v"))),))))
-    assert isinstance(delta, Delta)
+    delta = decode(encode(GossipDelta("dns", (OwnerEntryGroup(name(1), b"identity", (big, entry(1, b"l", 4, b"v"))),))))
+    assert isinstance(delta, GossipDelta)
     assert [each.key for each in delta.groups[0].entries] == [b"l"]
 
 
@@ -103,14 +103,14 @@ def test_heartbeat_is_small() -> None:
 def test_a_large_delta_is_merged_in_pieces_of_bounded_size() -> None:
     """No name is answered while a piece is merged: so much of one does not depend on how much gossip comes."""
     groups = tuple(
-        EntryGroup(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
+        OwnerEntryGroup(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
         for owner, count in ((1, 100), (2, 1), (3, 1), (4, 40))
     )
-    found = list(split_delta(Delta("dns", groups, 42, 3)))
+    found = list(split_delta(GossipDelta("dns", groups, 42, 3)))
     sizes = [sum(len(group.entries) for group in piece.groups) for piece in found]
     assert max(sizes) == limits.MERGE_BATCH_SIZE
     assert [each for piece in found for group in piece.groups for each in group.entries] == [
         each for group in groups for each in group.entries
     ]
     assert [(piece.root_hash, piece.malformed_count) for piece in found] == [(None, 0)] * (len(found) - 1) + [(42, 3)]
-    assert list(split_delta(Delta("dns", (), 42))) == [Delta("dns", (), 42)]
+    assert list(split_delta(GossipDelta("dns", (), 42))) == [GossipDelta("dns", (), 42)]

@@ -13,7 +13,7 @@ from weave.connection_failures import FailureCode
 from weave.errors import EnvironmentFailure
 from weave.mesh import limits
 from weave.mesh import service as service_module
-from weave.mesh.effects import CloneSeen, ResumedFromSuspend
+from weave.mesh.effects import CloneStateChanged, ResumedFromSuspend
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.service import OBSERVED_ADDRESS
 
@@ -72,9 +72,9 @@ async def test_wrong_password_shows_the_same_reason_on_both_ends():
     a, b = make_service("a", psk=b"1" * 32), make_service("b", psk=b"2" * 32)
     async with running(a, b):
         b.connect([address_of(a)])
-        await until(lambda: a.inbound_refusals and b.core.targets()[0].detail)
+        await until(lambda: a.inbound_refusals and b.core.targets()[0].state_reason)
         assert RefusalReason.WRONG_PASSWORD.cause in a.inbound_refusals[0].failure.cause
-        assert RefusalReason.WRONG_PASSWORD.cause in b.core.targets()[0].detail
+        assert RefusalReason.WRONG_PASSWORD.cause in b.core.targets()[0].state_reason
 
 
 async def test_a_copied_disk_is_refused_and_named():
@@ -96,7 +96,10 @@ async def test_two_machines_with_one_key_report_each_other():
     async with running(a, b):
         b.connect([address_of(a)])
         await until(lambda: len(reported) == 2)
-    assert sorted(reported, key=lambda each: each[0]) == [("a", CloneSeen(True)), ("b", CloneSeen(True))]
+    assert sorted(reported, key=lambda each: each[0]) == [
+        ("a", CloneStateChanged(True)),
+        ("b", CloneStateChanged(True)),
+    ]
 
 
 async def test_a_suspension_is_reported_once_before_the_next_request(monkeypatch):

@@ -53,7 +53,7 @@ def test_forgotten_peer_is_not_dialled_after_a_restart(is_connected: bool) -> No
     if not is_connected:
         wiring.disconnect(one, conn)
         wiring.run(5)
-    wiring.do(one, one.core.forget(["10.0.0.2"], wiring.now))
+    wiring.do(one, one.core.remove_dial_targets(["10.0.0.2"], wiring.now))
     wiring.run(5)
     assert restart(one).dialled == []
 

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address, ip_network
 
-from weave.net.containers.default_route import RTA_PRIORITY, RTM_DELROUTE, plan_backup_routes
+from weave.net.containers.default_route import RTA_PRIORITY, RTM_DELROUTE, plan_default_route_demotion
 from weave.netlink.codec import Message, read_attributes, u32
 from weave.netlink.constants import RTA_GATEWAY, RTM_NEWROUTE
 from weave.netlink.messages import ROUTE, add_route
@@ -22,10 +22,10 @@ def metric_of(message: Message) -> int:
 
 def test_replaced_default_route_becomes_the_first_fallback() -> None:
     for others, metric in ([], 6784), ([listed("0.0.0.0/0", 6784)], 6783), ([listed("0.0.0.0/0", 100)], 99):
-        [[added, deleted]] = plan_backup_routes([listed("172.17.0.0/16"), listed("0.0.0.0/0"), *others], 4)
+        [[added, deleted]] = plan_default_route_demotion([listed("172.17.0.0/16"), listed("0.0.0.0/0"), *others], 4)
         assert (added.kind, metric_of(added)) == (RTM_NEWROUTE, metric)
         assert (deleted.kind, metric_of(deleted)) == (RTM_DELROUTE, 0)
 
 
 def test_routes_without_a_conflict_stay() -> None:
-    assert plan_backup_routes([listed("0.0.0.0/0", 100), listed("10.0.0.0/8")], 4) == []
+    assert plan_default_route_demotion([listed("0.0.0.0/0", 100), listed("10.0.0.0/8")], 4) == []

@@ -4,7 +4,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 from weave.names import PeerName
 from weave.net.direct.containers import DirectContainerMaps, NftMapUpdate
-from weave.net.direct.lan import DirectPeer, untrusted_reason
+from weave.net.direct.lan import DirectPeer, untrusted_lan_reason
 from weave.net.direct.limits import ELIGIBLE_AFTER_S
 from weave.net.direct.service import DirectLinks
 from weave.net.direct.table import DirectRuleInputs, LanRoute, direct_table
@@ -58,15 +58,15 @@ def test_table_has_no_hook_without_peers() -> None:
 def test_both_hosts_must_allow_the_lan() -> None:
     wide, other = ip_network("192.0.0.0/16"), ip_network("198.51.100.0/24")
     peer = ip_address("192.0.2.2")
-    assert untrusted_reason(DirectPeer(peer, (LAN,), (other, wide), is_reachable=True), ROUTE.source) == ""
-    assert "this host" in untrusted_reason(DirectPeer(peer, (other,), (LAN,), is_reachable=True), ROUTE.source)
-    assert "that host" in untrusted_reason(DirectPeer(peer, (LAN,), (), is_reachable=True), ROUTE.source)
+    assert untrusted_lan_reason(DirectPeer(peer, (LAN,), (other, wide), is_reachable=True), ROUTE.source) == ""
+    assert "this host" in untrusted_lan_reason(DirectPeer(peer, (other,), (LAN,), is_reachable=True), ROUTE.source)
+    assert "that host" in untrusted_lan_reason(DirectPeer(peer, (LAN,), (), is_reachable=True), ROUTE.source)
     half = ip_network("192.0.2.2/32")  # only one of the two addresses
-    assert "this host" in untrusted_reason(DirectPeer(peer, (half,), (LAN,), is_reachable=True), ROUTE.source)
+    assert "this host" in untrusted_lan_reason(DirectPeer(peer, (half,), (LAN,), is_reachable=True), ROUTE.source)
 
 
 async def test_removed_peer_has_a_reason() -> None:
     links = DirectLinks(DatapathConfig(PeerName(RULES.bridge_mac)), RULES.networks, dict)
-    assert "has left" in links.unused_reason(PEER)
+    assert "has left" in links.link_unused_reason(PEER)
     links.set_peers({PEER: DirectPeer(ip_address("192.0.2.2"), (LAN,), (LAN,), is_reachable=True)}, (), 1450)
-    assert links.states() == {PEER: links.unused_reason(PEER)}
+    assert links.inactive_reasons() == {PEER: links.link_unused_reason(PEER)}

@@ -19,9 +19,13 @@ from weave.net.host_firewall.firewalld import (
     subnets_of_podman,
 )
 from weave.net.host_firewall.firewalld_files import Firewalld
-from weave.net.model import OpenPort
+from weave.net.model import RequiredInboundPort
 
-SERVICES = (OpenPort("udp", 53, is_for_containers=True), OpenPort("tcp", 6783), OpenPort("esp"))
+SERVICES = (
+    RequiredInboundPort("udp", 53, is_used_by_containers=True),
+    RequiredInboundPort("tcp", 6783),
+    RequiredInboundPort("esp"),
+)
 SUBNET = ip_network("10.32.0.0/12")
 
 

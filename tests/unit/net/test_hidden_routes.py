@@ -4,7 +4,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from weave.net.containers.hidden_routes import TABLE, plan_route_restore, plan_route_stash
+from weave.net.containers.hidden_routes import TABLE, plan_move_to_temporary_table, plan_route_restore
 from weave.netlink.constants import RT_TABLE_MAIN
 from weave.netlink.messages import add_route
 from weave.netlink.replies import read_route
@@ -20,7 +20,7 @@ ROUTES = [
     [("10.40.1.0/24", ["10.32.0.0/12"]), ("10.32.0.0/12", ["10.32.0.0/12", "10.40.0.0/24"]), ("192.168.9.0/24", [])],
 )
 def test_routes_that_overlap_a_subnet_are_hidden_and_come_back(subnet: str, expected: list[str]) -> None:
-    hidden = plan_route_stash(ROUTES, ip_network(subnet))
+    hidden = plan_move_to_temporary_table(ROUTES, ip_network(subnet))
     shown = plan_route_restore([*ROUTES, *(added.body for added, _ in hidden)])
     for steps, tables in ((hidden, (TABLE, RT_TABLE_MAIN)), (shown, (RT_TABLE_MAIN, TABLE))):
         for place, table in enumerate(tables):

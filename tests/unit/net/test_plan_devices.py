@@ -7,7 +7,15 @@ import pytest
 from weave.names import PeerName
 from weave.net.bridge.devices import desired_devices
 from weave.net.model import DatapathConfig
-from weave.net.plan import ActualDevice, AlterDevice, CreateDevice, DeviceStep, NameConflict, RemoveDevice, plan_devices
+from weave.net.plan import (
+    ActualDevice,
+    AlterDevice,
+    CreateDevice,
+    DeviceNameConflict,
+    DeviceStep,
+    RemoveDevice,
+    plan_devices,
+)
 from weave.netlink import constants as nl
 from weave.nft.hooks import TUNNELS
 
@@ -62,7 +70,7 @@ def test_what_is_missing_is_made_bridge_first() -> None:
             changed("vxlan-6784", options={**TUNNEL.immutable_options, nl.IFLA_VXLAN_PORT: b"\x12\xb5"}),
             RemoveDevice("vxlan-6784", 4),
         ),
-        (changed("weave", kind="dummy"), NameConflict("weave", "dummy", "bridge")),
+        (changed("weave", kind="dummy"), DeviceNameConflict("weave", "dummy", "bridge")),
     ],
 )
 def test_each_difference_has_its_step(actual: dict[str, ActualDevice], step: DeviceStep) -> None:

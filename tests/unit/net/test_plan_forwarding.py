@@ -11,7 +11,7 @@ from weave.names import PeerName
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
 from weave.net.limits import COMPARE_BATCH
 from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed
-from weave.net.plan import ForwardingChange, LocalEntries, merge_changes, plan_flood_and_multicast
+from weave.net.plan import ForwardingChange, LocalMacsAndIps, merge_changes, plan_flood_and_multicast
 
 A, B, UNKNOWN = PeerName("02:00:00:00:00:0a"), PeerName("02:00:00:00:00:0b"), PeerName("02:00:00:00:00:0c")
 MAC1, MAC2, MAC3 = (Mac(bytes([2, 0, 0, 0, 0, number])) for number in (1, 2, 3))
@@ -29,7 +29,7 @@ def endpoint(mac: Mac, peer: PeerName | None, *addresses: str) -> Endpoint:
     return Endpoint(mac.hex(":"), tuple(map(ip_interface, addresses)), "c", "eth0", peer)
 
 
-def wanted(endpoints: Sequence[Endpoint], local: LocalEntries = NO_LOCAL) -> DesiredForwarding:
+def wanted(endpoints: Sequence[Endpoint], local: LocalMacsAndIps = NO_LOCAL) -> DesiredForwarding:
     """Return what is wanted once everything is named."""
     made = DesiredForwarding()
     made.set_vteps(VTEPS)
@@ -46,7 +46,7 @@ def set_endpoints(made: DesiredForwarding, endpoints: Sequence[Endpoint]) -> int
 def apply(change: ForwardingChange, state: ForwardingEntries) -> ForwardingEntries:
     """The kernel, in small."""
     floods = (state.flood_vteps | set(change.flood_vteps)) - set(change.stale_flood_vteps)
-    tunnels = {**state.vteps, **dict(change.fdb_entries)}
+    tunnels = {**state.vtep_by_mac, **dict(change.fdb_entries)}
     for mac, vtep in change.stale_fdb_entries:
         if tunnels[mac] == vtep:
             del tunnels[mac]
@@ -66,7 +66,7 @@ def reached(made: DesiredForwarding, state: ForwardingEntries = NOTHING) -> Forw
 
 def test_an_endpoint_is_reached_by_the_address_of_its_peer() -> None:
     after = reached(wanted([endpoint(MAC1, A, "10.32.0.1/12", "fd00::1/64")]))
-    assert after.vteps == {MAC1: packed("192.0.2.1")}
+    assert after.vtep_by_mac == {MAC1: packed("192.0.2.1")}
     assert after.neighbours == {packed("10.32.0.1"): MAC1, packed("fd00::1"): MAC1}
 
 
@@ -75,10 +75,10 @@ def test_an_endpoint_of_a_peer_that_is_no_remote_gets_nothing() -> None:
 
 
 def test_no_peer_can_claim_what_is_on_this_host() -> None:
-    local = LocalEntries(frozenset({MAC1}), {packed("10.32.0.1"): MAC1}, frozenset({packed("10.32.0.9")}))
+    local = LocalMacsAndIps(frozenset({MAC1}), {packed("10.32.0.1"): MAC1}, frozenset({packed("10.32.0.9")}))
     claims = [endpoint(MAC1, A, "10.32.0.7/12"), endpoint(MAC2, A, "10.32.0.1/12", "10.32.0.9/12")]
     after = reached(wanted(claims, local))
-    assert after.vteps == {MAC2: packed("192.0.2.1")}
+    assert after.vtep_by_mac == {MAC2: packed("192.0.2.1")}
     assert after.neighbours == local.neighbours
 
 
@@ -86,7 +86,7 @@ def test_of_two_claims_every_host_prefers_the_same() -> None:
     claims = [endpoint(MAC1, B, "10.32.0.1/12"), endpoint(MAC1, A, "10.32.0.1/12"), endpoint(MAC2, B, "10.32.0.1/12")]
     one, other = reached(wanted(claims)), reached(wanted(claims[::-1]))
     assert one == other
-    assert one.vteps[MAC1] == packed("192.0.2.1")
+    assert one.vtep_by_mac[MAC1] == packed("192.0.2.1")
     assert one.neighbours == {packed("10.32.0.1"): MAC1}
 
 
@@ -95,13 +95,13 @@ def test_adopted_entries_stay_until_remotes_and_endpoints_are_set() -> None:
         frozenset(), {MAC1: packed("192.0.2.9"), MAC2: packed("192.0.2.9")}, {packed("10.32.0.1"): MAC1}
     )
     made = DesiredForwarding()
-    made.set_local_entries(LocalEntries(frozenset({MAC2}), {}, frozenset()), [MAC2], ())
+    made.set_local_entries(LocalMacsAndIps(frozenset({MAC2}), {}, frozenset()), [MAC2], ())
     after = reached(made, left)
-    assert (after.vteps, after.neighbours) == ({MAC1: packed("192.0.2.9")}, left.neighbours)
+    assert (after.vtep_by_mac, after.neighbours) == ({MAC1: packed("192.0.2.9")}, left.neighbours)
     made.set_vteps(VTEPS)
     assert reached(made, after) == after
     set_endpoints(made, [endpoint(MAC3, A, "10.32.0.3/12")])
-    assert reached(made, after).vteps == {MAC3: packed("192.0.2.1")}
+    assert reached(made, after).vtep_by_mac == {MAC3: packed("192.0.2.1")}
 
 
 def test_detached_address_is_removed_before_peers_are_set() -> None:
@@ -137,7 +137,7 @@ def test_only_marked_entries_are_compared_in_batches() -> None:
     parts = list(made.plan_changes(NOTHING))
     assert max(len(part.fdb_entries) + len(part.neighbours) for part in parts) == COMPARE_BATCH
     after = reached(made)
-    assert len(after.vteps) == len(crowd)
+    assert len(after.vtep_by_mac) == len(crowd)
     set_endpoints(made, [endpoint(MAC1, B, "10.32.0.1/12"), *crowd[1:]])
     change = merge_changes(made.plan_changes(after))
     assert change.fdb_entries == [(MAC1, VTEPS[B])]
@@ -158,7 +158,7 @@ claims = st.lists(
     max_size=5,
 )
 locals_ = st.builds(
-    lambda mac, addresses, own: LocalEntries(
+    lambda mac, addresses, own: LocalMacsAndIps(
         frozenset({mac}), {packed(ip): mac for ip in addresses}, frozenset({packed(own)})
     ),
     macs,
@@ -167,7 +167,7 @@ locals_ = st.builds(
 )
 
 
-def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local: LocalEntries) -> ForwardingEntries:
+def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local: LocalMacsAndIps) -> ForwardingEntries:
     """Return what is wanted by the rule, without an index."""
     tunnels: dict[Mac, Packed] = {}
     neighbours = dict(local.neighbours)
@@ -195,7 +195,7 @@ def test_incremental_changes_converge_to_the_desired_state(steps: list[object]) 
         elif isinstance(step, list):
             endpoints = list({(item.peer, item.mac): item for item in step}.values())
             set_endpoints(made, endpoints)
-        elif isinstance(step, LocalEntries):
+        elif isinstance(step, LocalMacsAndIps):
             macs_, addresses = {*step.macs, *local.macs}, step.neighbours.keys() | local.neighbours.keys()
             local = step
             made.set_local_entries(local, macs_, addresses)

@@ -74,7 +74,7 @@ class Hosts:
 
     def run(self, seconds: float) -> None:
         until = self.now + seconds
-        while (due := min(proof.deadline() for proof in self.proofs.values())) <= until:
+        while (due := min(proof.next_tick_at() for proof in self.proofs.values())) <= until:
             self.now = max(self.now, due)
             for name, proof in self.proofs.items():
                 self.carry(name, proof.tick(self.now))
@@ -211,7 +211,7 @@ def test_unlisted_peer_is_neither_probed_nor_answered() -> None:
     hosts.run(SETTLED_S)
     proof = hosts.proofs[A]
     assert proof.set_paths({}, hosts.now) == []
-    assert (proof.deadline(), proof.broken) == (inf, {})
+    assert (proof.next_tick_at(), proof.broken) == (inf, {})
     probe = encode(VxlanProbe(REQUEST, is_path_verified=True, token=b"t" * 8), A, B, vni=VNI)
     assert proof.handle_frame(probe[VXLAN_BYTES:], hosts.now) == []
     assert proof.refused == 1

@@ -18,7 +18,7 @@ def message(kind: int, body: bytes, flags: int = 0, sequence: int = 7) -> bytes:
 @pytest.mark.slow
 @given(st.dictionaries(st.integers(1, 0x3FFF), st.binary(max_size=40), max_size=8))
 def test_a_mapping_of_attributes_is_read_back(values: dict[int, bytes]) -> None:
-    packed = codec.mapping(1, values)
+    packed = codec.nested_from_mapping(1, values)
     assert len(packed) % 4 == 0
     assert codec.read_attributes(codec.read_attributes(packed)[1]) == values
 

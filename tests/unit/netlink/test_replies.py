@@ -27,7 +27,7 @@ LINK = (
     + codec.nested(
         nl.IFLA_LINKINFO,
         codec.attribute(nl.IFLA_INFO_KIND, b"veth"),
-        codec.mapping(nl.IFLA_INFO_SLAVE_DATA, {nl.IFLA_BRPORT_MODE: b"\1"}),
+        codec.nested_from_mapping(nl.IFLA_INFO_SLAVE_DATA, {nl.IFLA_BRPORT_MODE: b"\1"}),
     )
 )
 READERS: list[Callable[[bytes], object]] = [

@@ -130,6 +130,6 @@ def test_keys_are_not_shown() -> None:
 def test_a_family_is_found_by_name() -> None:
     assert b"wireguard\0" in generic.get_family("wireguard").body
     answer = generic.GENERIC.pack(1, 2) + codec.u16(generic.CTRL_ATTR_FAMILY_ID, 33)
-    assert generic.read_family(answer) == 33
+    assert generic.read_family_id(answer) == 33
     with pytest.raises(MalformedNetlink):
-        generic.read_family(generic.GENERIC.pack(1, 2))
+        generic.read_family_id(generic.GENERIC.pack(1, 2))

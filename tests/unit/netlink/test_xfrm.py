@@ -8,7 +8,7 @@ import pytest
 
 from weave.netlink import codec, xfrm
 from weave.netlink.codec import MalformedNetlink, read_attributes
-from weave.netlink.xfrm import Association, PolicySelector, PolicyState
+from weave.netlink.xfrm import PolicySelector, PolicyState, SecurityAssociation
 
 ONE, TWO = ip_address("192.0.2.1"), ip_address("192.0.2.2")
 SIX, SEVEN = ip_address("2001:db8::6"), ip_address("2001:db8::7")
@@ -18,13 +18,13 @@ KEY = bytes(range(36))
 
 @pytest.mark.parametrize(("source", "destination"), ENDS)
 def test_an_association_is_read_as_it_was_packed(source: object, destination: object) -> None:
-    body = xfrm.add_association(Association(source, destination, 0x1234, KEY)).body  # type: ignore[arg-type]
+    body = xfrm.add_association(SecurityAssociation(source, destination, 0x1234, KEY)).body  # type: ignore[arg-type]
     state = xfrm.read_association(body)
     assert (state.source, state.destination, state.spi, state.reqid) == (source, destination, 0x1234, xfrm.REQID)
 
 
 def test_an_association_is_esp_in_transport_mode_with_gcm_and_esn() -> None:
-    body = xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body
+    body = xfrm.add_association(SecurityAssociation(ONE, TWO, 0x1234, KEY)).body
     spi, protocol = struct.unpack_from(">IB", body, 56 + 16)
     family, mode, window, flags = struct.unpack_from("=HBBB", body, 212)
     assert (spi, protocol, family, mode) == (0x1234, socket.IPPROTO_ESP, socket.AF_INET, 0)
@@ -39,7 +39,7 @@ def test_an_association_is_esp_in_transport_mode_with_gcm_and_esn() -> None:
 
 
 def test_an_association_wears_out_by_octets_and_by_nothing_else() -> None:
-    body = xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body
+    body = xfrm.add_association(SecurityAssociation(ONE, TWO, 0x1234, KEY)).body
     soft_bytes, hard_bytes, soft_packets, hard_packets, *seconds = struct.unpack_from("=8Q", body, 96)
     assert (soft_bytes, hard_bytes) == (xfrm.SOFT_BYTES, xfrm.HARD_BYTES)
     assert soft_packets == hard_packets == (1 << 64) - 1
@@ -88,8 +88,8 @@ def test_removal_names_what_was_added() -> None:
 
 @pytest.mark.parametrize("hard", [True, False])
 def test_what_expires_is_named(hard: bool) -> None:
-    state = xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body[: xfrm.STATE_BYTES]
-    assert xfrm.read_expire(state + bytes([hard]) + bytes(7)) == xfrm.SaExpired(ONE, TWO, 0x1234, hard)
+    state = xfrm.add_association(SecurityAssociation(ONE, TWO, 0x1234, KEY)).body[: xfrm.STATE_BYTES]
+    assert xfrm.read_sa_expiry(state + bytes([hard]) + bytes(7)) == xfrm.SaExpired(ONE, TWO, 0x1234, hard)
 
 
 def test_what_lacks_is_named() -> None:
@@ -98,22 +98,22 @@ def test_what_lacks_is_named() -> None:
     assert xfrm.read_acquire(body) == xfrm.SaAcquire(ONE, TWO)
 
 
-@pytest.mark.parametrize("read", [xfrm.read_association, xfrm.read_policy, xfrm.read_expire, xfrm.read_acquire])
+@pytest.mark.parametrize("read", [xfrm.read_association, xfrm.read_policy, xfrm.read_sa_expiry, xfrm.read_acquire])
 def test_what_is_cut_off_is_refused(read: object) -> None:
     with pytest.raises(MalformedNetlink):
         read(bytes(60))  # type: ignore[operator]
 
 
 def test_an_unknown_family_is_refused() -> None:
-    body = bytearray(xfrm.add_association(Association(ONE, TWO, 0x1234, KEY)).body)
+    body = bytearray(xfrm.add_association(SecurityAssociation(ONE, TWO, 0x1234, KEY)).body)
     body[212] = 99
     with pytest.raises(MalformedNetlink):
         xfrm.read_association(bytes(body))
 
 
 def test_keys_are_not_shown() -> None:
-    assert KEY.hex() not in repr(Association(ONE, TWO, 1, KEY))
-    assert repr(KEY)[2:10] not in repr(Association(ONE, TWO, 1, KEY))
+    assert KEY.hex() not in repr(SecurityAssociation(ONE, TWO, 1, KEY))
+    assert repr(KEY)[2:10] not in repr(SecurityAssociation(ONE, TWO, 1, KEY))
 
 
 def test_requests_have_the_numbers_of_the_header() -> None:

@@ -160,7 +160,7 @@ async def test_a_table_waits_for_the_table_that_must_be_restored_first(
     owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     first = ManagedTable("first", [NAME], lambda: [table("10.9.9.9")], impact="packets leak", kernel=owner.kernel)
-    owner.managed.restore_after(first)
+    owner.managed.add_restore_dependency(first)
     await owner.start(nursery)
     owner.kernel.actual = None
     owner.kernel.notify(delete_table(NFPROTO_INET, "test"))

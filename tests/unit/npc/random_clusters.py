@@ -21,9 +21,9 @@ from weave.npc.policy.model import (
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
-    Key,
     NamedPort,
     Namespace,
+    NamespacedName,
     NetworkPolicy,
     Node,
     NodePeer,
@@ -181,14 +181,15 @@ def clusters(draw: st.DrawFn) -> ClusterSnapshot:
         for number in range(draw(st.integers(0, 2)))
     ]
     return ClusterSnapshot(
-        {Key(pod.namespace, pod.name): pod for pod in found},
+        {NamespacedName(pod.namespace, pod.name): pod for pod in found},
         {name: Namespace(name, {"ns": name}) for name in draw(st.sets(st.sampled_from(NAMESPACES)))},
         {name: Node(name, {"ns": name}, (address,), MESH_ADDRESSES[name]) for name, address in NODES.items()},
-        {Key(policy.namespace, policy.name): policy for policy in policies},
+        {NamespacedName(policy.namespace, policy.name): policy for policy in policies},
         {policy.name: policy for policy in tiers},
-        {Key(one.namespace, one.name): one for one in services},
+        {NamespacedName(one.namespace, one.name): one for one in services},
         endpoint_slices={
-            Key(one.namespace, one.name): EndpointSlice(one.namespace, one.name, one.name, OUTSIDE) for one in services
+            NamespacedName(one.namespace, one.name): EndpointSlice(one.namespace, one.name, one.name, OUTSIDE)
+            for one in services
         },
     )
 
@@ -203,6 +204,6 @@ def joined_clusters(draw: st.DrawFn) -> ClusterSnapshot:
     return replace(
         cluster,
         cluster_policies={**cluster.cluster_policies, policy.name: policy},
-        identity=draw(st.sampled_from((WEST, WEST, ClusterIdentity()))),
+        cluster_identity=draw(st.sampled_from((WEST, WEST, ClusterIdentity()))),
         joined_endpoints=draw(joined_endpoints),
     )

@@ -5,10 +5,10 @@ from typing import Any
 from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
 from weave.npc.explain.allowed_requests import (
     allowed_requests,
+    format_allowed_requests,
     request_changes,
     request_changes_text,
     requests_json,
-    requests_text,
 )
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import ClusterSnapshot, Protocol
@@ -28,9 +28,9 @@ def cluster(*patterns: dict[str, str], **more: Any) -> ClusterSnapshot:
 
 def test_the_table_names_requests() -> None:
     found = allowed_requests(cluster({"method": "GET"}, {"path": "/a"}), 4)
-    assert requests_text(found) == "    from x/client to x/server tcp/80: GET any path, or any method /a"
-    assert requests_text(found, (Protocol.TCP, 80)) == requests_text(found)
-    assert not requests_text(found, (Protocol.TCP, 81))
+    assert format_allowed_requests(found) == "    from x/client to x/server tcp/80: GET any path, or any method /a"
+    assert format_allowed_requests(found, (Protocol.TCP, 80)) == format_allowed_requests(found)
+    assert not format_allowed_requests(found, (Protocol.TCP, 81))
     assert requests_json(found) == [
         {"from": "x/client", "to": "x/server", "port": 80, "requests": ["GET any path", "any method /a"]}
     ]

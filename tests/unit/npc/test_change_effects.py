@@ -62,7 +62,9 @@ def test_new_ports_and_lifted_http_rules_are_listed() -> None:
 
 def test_allowing_one_client_keeps_the_http_rule_of_another() -> None:
     flows = [flow(CLIENT, WEB), flow(JOB, WEB, verdict="denied")]
-    found = suggest_policies(cluster(policy("old", "client", rules=GET_ONLY)), flows, HISTORY.owners, "default/web")
+    found = suggest_policies(
+        cluster(policy("old", "client", rules=GET_ONLY)), flows, HISTORY.container_by_ip, "default/web"
+    )
     assert ([rule.peer_names for rule in found.policies[0].ingress], found.skipped_restricted_flows) == (
         [("default/job",)],
         flows[:1],

@@ -12,7 +12,7 @@ from weave.npc.explain.connection import trace_text
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
-from weave.npc.policy.model import ClusterPolicy, CombinedPolicy, Namespace, NetworkPolicy, Node, Pod, Protocol
+from weave.npc.policy.model import ClusterPolicy, Namespace, NetworkPolicy, Node, Pod, Protocol, TranslatedCiliumPolicy
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.source.store import ObjectKey, ObjectRemoved, PolicyStore, parse_changed_object
 
@@ -249,7 +249,7 @@ def test_a_policy_of_all_namespaces_isolates_and_opens_together_with_others() ->
     elsewhere = {"endpointSelector": {"matchLabels": {"k8s:io.kubernetes.pod.namespace": "y"}}}
     assert len(open_ends(clusterwide(**elsewhere, ingress=[{}]))) == 5
     limited = parse_manifest(clusterwide(ingress=[{"toPorts": ports("80", rules={"http": [{"method": "GET"}]})}]))
-    assert isinstance(limited, CombinedPolicy)
+    assert isinstance(limited, TranslatedCiliumPolicy)
     assert "rules.http" in limited.problems[0]
 
 
@@ -343,7 +343,7 @@ def test_several_specs_are_several_policies() -> None:
     del several["spec"]
     assert open_ends(several) == {"client", "other"}
     value = parse_manifest(several)
-    assert isinstance(value, CombinedPolicy)
+    assert isinstance(value, TranslatedCiliumPolicy)
     assert "specs[1].ingress[1]" in value.problems[0]
 
 
@@ -441,7 +441,7 @@ def test_server_names_open_tls_connections_to_them() -> None:
 )
 def test_a_policy_that_is_not_understood_closes(spec: Mapping[str, Any]) -> None:
     value = parse_manifest(manifest(**{"ingress": [{}], **spec}))
-    assert isinstance(value, NetworkPolicy | ClusterPolicy | CombinedPolicy)
+    assert isinstance(value, NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy)
     assert value.problems
     assert not any(allowed(manifest(**{"ingress": [{}], **spec}), name) for name in ("client", "other", "far"))
 

@@ -77,7 +77,7 @@ def start(nursery, kernel, path, mode=PodSource.KUBERNETES):
 
 async def test_first_load_removes_the_http_tables_of_a_previous_process(kernel, nursery, tmp_path, autojump_clock):
     kernel.http_tables = frozenset({STEERING, OWN})
-    await start(nursery, kernel, tmp_path).first_enforcement.wait()
+    await start(nursery, kernel, tmp_path).initial_policy_enforced.wait()
     assert not kernel.http_tables
 
 
@@ -88,7 +88,7 @@ async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, 
     await trio.sleep(1)
     assert (controller.is_ready, kernel.loads) == (False, 0)
     controller.router_watch._store_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
-    await controller.first_enforcement.wait()
+    await controller.initial_policy_enforced.wait()
     assert kernel.loads == 1
 
 
@@ -105,7 +105,7 @@ async def test_failed_load_is_reported_and_retried(kernel, nursery, tmp_path, au
 
 async def test_failed_restore_makes_the_controller_unready_until_it_succeeds(kernel, nursery, tmp_path, autojump_clock):
     controller = start(nursery, kernel, tmp_path)
-    await controller.first_enforcement.wait()
+    await controller.initial_policy_enforced.wait()
     kernel.is_flushed, kernel.error = True, "out of memory"
     await trio.sleep(POLL_INTERVAL_S + 1)
     assert (controller.is_ready, controller.error) == (False, "cannot restore the policy tables: out of memory")

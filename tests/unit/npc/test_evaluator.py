@@ -7,7 +7,7 @@ from hypothesis import given, settings
 
 from tests.conformance.policy.runner import by_evaluator, by_naive_matcher, connect
 from tests.unit.npc.worlds import all_probes, worlds
-from weave.npc.policy.evaluator import Stage, StageVerdict, evaluate
+from weave.npc.policy.evaluator import EvaluationStage, StageVerdict, evaluate
 from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
 from weave.npc.policy.model import (
@@ -63,7 +63,7 @@ def test_evaluator_is_the_naive_matcher(world):
 def test_nothing_is_closed_without_a_policy():
     found = verdict()
     assert found.is_allowed
-    assert [finding.stage for finding in found.ingress.stage_results][-1] is Stage.DEFAULT
+    assert [finding.stage for finding in found.ingress.stage_results][-1] is EvaluationStage.DEFAULT
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ def test_invalid_tier_rule_accepts_nothing_and_denies_everything(action, allowed
 def test_deciding_rule_is_named():
     rules = (PolicyRule((InvalidRuleEntry("?"),), None), PolicyRule(None, None))
     decided = verdict(opens(*rules)).ingress.stage_results[-1]
-    assert (decided.stage, decided.policies, decided.rule_index) == (Stage.POLICY, ("x/opens",), 1)
+    assert (decided.stage, decided.policies, decided.rule_index) == (EvaluationStage.POLICY, ("x/opens",), 1)
 
 
 def test_policies_that_isolate_are_all_named():

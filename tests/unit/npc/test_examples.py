@@ -13,7 +13,7 @@ from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.ruleset.compiler import Compiler, LocalPods
-from weave.npc.ruleset.interpreter import FirstPacket
+from weave.npc.ruleset.interpreter import NewConnectionPacket
 from weave.npc.source.files import FileContents, merge_file_contents, read_objects
 
 FOLDER = Path(__file__).resolve().parents[3] / "examples" / "policy"
@@ -48,7 +48,9 @@ def test_example_has_the_verdicts_it_describes(path: Path) -> None:
             for end in (connection.source, connection.destination)
         ]
         if ends[0] and ends[1]:
-            assert passes(rules, FirstPacket(ends[0], ends[1], *parse_port(port))) == (verdict == "allowed"), reported
+            assert passes(rules, NewConnectionPacket(ends[0], ends[1], *parse_port(port))) == (verdict == "allowed"), (
+                reported
+            )
 
 
 def test_the_list_of_examples_is_complete() -> None:

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.errors import LocalError
-from weave.npc.explain.connection import trace_json, trace_text, traces_json, traces_text
+from weave.npc.explain.connection import explain_verdicts_json, explain_verdicts_text, trace_json, trace_text
 from weave.npc.explain.endpoints import find_connections, parse_port
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
@@ -208,8 +208,8 @@ def test_dual_stack_pods_are_evaluated_for_both_families():
         known = PolicyIndex(build_snapshot([A, other, *policies]))
         found = find_connections(known, "x/a", "x/both")
         assert [evaluate(known, one).is_allowed for one in found] == allowed
-        assert traces_text(known, found).count("egress of") == heads
-        assert traces_json(known, found)["allowed"] is all(allowed)
+        assert explain_verdicts_text(known, found).count("egress of") == heads
+        assert explain_verdicts_json(known, found)["allowed"] is all(allowed)
 
 
 def test_a_domain_name_is_a_destination():

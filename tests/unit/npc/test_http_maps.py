@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
-from weave.npc.http.maps import HaproxyMaps, Rows, compile_maps, maps_to_dict, plan_map_updates
+from weave.npc.http.maps import HaproxyMaps, Rows, compile_haproxy_maps, maps_to_dict, plan_map_updates
 from weave.npc.policy.evaluator import evaluate_direction
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
-from weave.npc.policy.model import ClusterSnapshot, Direction, Key, Node, Protocol
+from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Node, Protocol
 from weave.npc.policy.requests import HttpRequest, TlsConnection, normalise_path
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
@@ -50,7 +50,7 @@ SOURCES = [
 NODE = Node("n1", {}, (SOURCES[-1],))
 SERVER = PODS["server"].addresses[0]
 SERVERS = dict(zip((4, 6), PODS["server"].addresses, strict=True))
-LOCAL = LocalPods({Key("x", "server"): PODS["server"].addresses})
+LOCAL = LocalPods({NamespacedName("x", "server"): PODS["server"].addresses})
 
 
 def content(rng: random.Random) -> dict[str, Any]:
@@ -112,7 +112,7 @@ def test_maps_match_the_policy_before_during_and_after_a_change(seed: int) -> No
     if not all(plan.ingress_rules for plan in plans):
         assert any((SERVER, 80) not in plan.ingress_rules for plan in plans)
         return
-    before, after = (compile_maps(plan, generation) for generation, plan in enumerate(plans))
+    before, after = (compile_haproxy_maps(plan, generation) for generation, plan in enumerate(plans))
     loaded = loaded_by(before)
     cases = [
         (source, request, wanted(PolicyIndex(old), source, request), wanted(PolicyIndex(new), source, request))
@@ -162,7 +162,7 @@ def test_egress_requests_are_filtered_by_server_address(seed: int) -> None:
         domains={name: frozenset([ip_address(address)]) for name, address in OUTSIDE.items()},
     )
     plan, policies = compile_http_rules(known, LOCAL), PolicyIndex(known)
-    loaded = dict(maps_to_dict(compile_maps(plan, 1)))
+    loaded = dict(maps_to_dict(compile_haproxy_maps(plan, 1)))
     assert not plan.ingress_rules
     client = ConnectionEndpoint(SERVER, PODS["server"])
     for server in (*map(ip_address, OUTSIDE.values()), ip_address("198.51.100.3"), ip_address("192.0.2.1")):
@@ -191,7 +191,7 @@ def test_egress_requests_to_pods_are_steered_and_filtered_like_the_policy(seed: 
     rules = [{**rng.choice(receivers), "toPorts": ports("80", **content(rng))} for _ in range(3)]
     known = build_snapshot([*PODS.values(), *SPACES, parse_manifest(manifest(egress=rules))])
     plan, policies = compile_http_rules(known, LOCAL), PolicyIndex(known)
-    loaded, sender = dict(maps_to_dict(compile_maps(plan, 1))), plan.egress_rules.get((SERVER, 80))
+    loaded, sender = dict(maps_to_dict(compile_haproxy_maps(plan, 1))), plan.egress_rules.get((SERVER, 80))
     for server in (pod.addresses[0] for name, pod in PODS.items() if name != "server"):
         connection = PodConnection(policies.endpoint_at(SERVER), policies.endpoint_at(server), Protocol.TCP, 80)
         is_steered = sender is not None and any(
@@ -217,7 +217,9 @@ def test_many_rules_share_few_expressions_without_mixing_their_fields() -> None:
         for method, path, host, team in chosen
     ]
     policy = parse_manifest(manifest(ingress=[{**ANYBODY, "toPorts": ports("80", rules={"http": patterns})}]))
-    loaded = loaded_by(compile_maps(compile_http_rules(build_snapshot([*PODS.values(), *SPACES, policy]), LOCAL), 1))
+    loaded = loaded_by(
+        compile_haproxy_maps(compile_http_rules(build_snapshot([*PODS.values(), *SPACES, policy]), LOCAL), 1)
+    )
     assert 2 < len(loaded["rules"]) < len(chosen) / 10
     assert {
         one for one in everything if is_allowed(loaded, SOURCES[0], HttpRequest(*one[:3], {"x-team": one[3]}))
@@ -232,7 +234,9 @@ def test_patterns_with_a_common_prefix_keep_their_meaning(seed: int) -> None:
     paths = ["/" + "".join(rng.choices(parts, k=rng.randint(0, 4))) for _ in range(5)]
     opened = ports("80", rules={"http": [{"path": path} for path in paths]})
     policy = parse_manifest(manifest(ingress=[{**ANYBODY, "toPorts": opened}]))
-    loaded = loaded_by(compile_maps(compile_http_rules(build_snapshot([*PODS.values(), *SPACES, policy]), LOCAL), 1))
+    loaded = loaded_by(
+        compile_haproxy_maps(compile_http_rules(build_snapshot([*PODS.values(), *SPACES, policy]), LOCAL), 1)
+    )
     for asked in ("/" + "".join(letters) for length in range(6) for letters in product("ab", repeat=length)):
         assert is_allowed(loaded, SOURCES[0], HttpRequest("GET", asked)) == any(re.fullmatch(p, asked) for p in paths)
 

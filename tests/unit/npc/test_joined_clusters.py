@@ -17,7 +17,7 @@ from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.endpoints import read_cluster_identity, read_joined_endpoints
 from weave.npc.explain.unmatched import find_ineffective_rule_peers
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import GroupKind, PortGroup, collect_references, group_endpoints
+from weave.npc.policy.groups import GroupKind, PortEquivalenceClass, collect_references, group_endpoints
 from weave.npc.policy.manifests import add_implied_namespaces, build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, matches_peer
 from weave.npc.policy.matrix import ReachabilityMatrix
@@ -26,8 +26,8 @@ from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterPeer,
     ClusterSnapshot,
-    Key,
     Namespace,
+    NamespacedName,
     Pod,
     PodPeer,
     Protocol,
@@ -35,7 +35,7 @@ from weave.npc.policy.model import (
     Selector,
 )
 from weave.npc.ruleset.compiler import Compiler, LocalPods
-from weave.npc.ruleset.interpreter import FirstPacket
+from weave.npc.ruleset.interpreter import NewConnectionPacket
 
 WEB = ip_address("10.32.0.2")
 ENDS = {
@@ -75,7 +75,7 @@ def cluster(policy: Any, response: Any = NAMED) -> ClusterSnapshot:
     ]
     return replace(
         add_implied_namespaces(build_snapshot([parse_manifest(one) for one in objects])),
-        identity=read_cluster_identity(response),
+        cluster_identity=read_cluster_identity(response),
         joined_endpoints=read_joined_endpoints(response)[1] or (),
         domains={"db.example": frozenset(map(ip_address, ENDS.values()))},
     )
@@ -89,14 +89,17 @@ def cilium(**spec: Any) -> Any:
 
 def allowed(known: ClusterSnapshot, *, is_ingress: bool = False) -> set[str]:
     """Return the ends that web reaches, or that reach web, on the DNS port."""
-    policies, rules = PolicyIndex(known), Compiler().compile(known, LocalPods({Key("default", "web"): (WEB,)}))
+    policies, rules = (
+        PolicyIndex(known),
+        Compiler().compile(known, LocalPods({NamespacedName("default", "web"): (WEB,)})),
+    )
     found = set()
     for name, address in ENDS.items():
         source, destination = (ip_address(address), WEB) if is_ingress else (WEB, ip_address(address))
         verdict = evaluate(
             policies, PodConnection(policies.endpoint_at(source), policies.endpoint_at(destination), Protocol.UDP, 53)
         )
-        assert passes(rules, FirstPacket(source, destination, Protocol.UDP, 53)) is verdict.is_allowed, name
+        assert passes(rules, NewConnectionPacket(source, destination, Protocol.UDP, 53)) is verdict.is_allowed, name
         if name != "db" and not collect_references([known]).domains:
             assert in_matrix(policies, address, is_ingress=is_ingress) is verdict.is_allowed, name
         found |= {name} if verdict.is_allowed else set()
@@ -113,7 +116,9 @@ def in_matrix(policies: PolicyIndex, address: str, *, is_ingress: bool) -> bool:
     }
     peer = blocks[max((block for block in blocks if ip_address(address) in block), key=lambda one: one.prefixlen)]
     web = next(index for index, group in enumerate(groups) if "default/web" in group.members)
-    [reachable] = ReachabilityMatrix(policies, groups, [PortGroup(Protocol.UDP, ((53, 53),))]).reachable_groups
+    [reachable] = ReachabilityMatrix(
+        policies, groups, [PortEquivalenceClass(Protocol.UDP, ((53, 53),))]
+    ).reachable_groups
     return bool(reachable[peer] >> web & 1 if is_ingress else reachable[web] >> peer & 1)
 
 
@@ -295,7 +300,7 @@ def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
     policies = PolicyIndex(
         ClusterSnapshot(
             namespaces={"default": Namespace("default", of_namespace)},
-            identity=read_cluster_identity(NAMED),
+            cluster_identity=read_cluster_identity(NAMED),
             joined_endpoints=(
                 RemoteClusterEndpoint(
                     "south",

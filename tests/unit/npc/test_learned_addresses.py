@@ -6,7 +6,7 @@ import pytest
 
 from weave.npc.domains import addresses as addresses_module
 from weave.npc.domains.addresses import GRACE_S, RECHECK_S, ResolvedAddresses
-from weave.npc.domains.journal import SPARE_LINES, AddressJournal
+from weave.npc.domains.journal import SPARE_LINES, LearnedAddressJournal
 from weave.npc.domains.message import ResolvedName
 
 A, B, V6 = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
@@ -70,7 +70,7 @@ def test_a_pattern_has_a_bounded_number_of_addresses(monkeypatch):
     monkeypatch.setattr(addresses_module, "MAX_ADDRESSES", 2)
     cache = cache_for("*.x.org")
     learn(cache, "a.x.org", A, B, V6)
-    assert (cache.addresses_by_pattern, cache.over_limit_count, len(cache)) == ({"*.x.org": {A, B}}, 1, 2)
+    assert (cache.addresses_by_pattern, cache.ips_over_limit_count, len(cache)) == ({"*.x.org": {A, B}}, 1, 2)
 
 
 def test_many_names_neither_grow_the_cache_nor_block_new_addresses(monkeypatch):
@@ -110,7 +110,7 @@ def test_kernel_sets_add_nothing_to_a_complete_cache():
 
 def journalled(path):
     cache = cache_for("a.org b.org")
-    journal = AddressJournal(path, cache, b"boot")
+    journal = LearnedAddressJournal(path, cache, b"boot")
     journal.append(learn(cache, "a.org", A, ttl_s=3600).records)
     journal.append(learn(cache, "b.org", B, V6).records)
     return cache, journal
@@ -118,7 +118,7 @@ def journalled(path):
 
 def restarted(path, boot_id=b"boot"):
     cache = cache_for("a.org b.org")
-    AddressJournal(path, cache, boot_id).load()
+    LearnedAddressJournal(path, cache, boot_id).load()
     return cache
 
 

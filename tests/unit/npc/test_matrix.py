@@ -23,7 +23,7 @@ from weave.npc.explain.reachability import (
     reachability_table_text,
 )
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import GroupKind, PortGroup, collect_references, group_endpoints, group_ports
+from weave.npc.policy.groups import GroupKind, PortEquivalenceClass, collect_references, group_endpoints, group_ports
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex, endpoint_of
 from weave.npc.policy.matrix import ReachabilityMatrix
@@ -32,9 +32,9 @@ from weave.npc.policy.model import (
     ClusterSnapshot,
     ContainerPort,
     Direction,
-    Key,
     NamedPort,
     Namespace,
+    NamespacedName,
     NetworkPolicy,
     Operator,
     Pod,
@@ -54,7 +54,7 @@ def end(cluster, group, index, family):
     """One member of a group as an end."""
     if group.kind is not GroupKind.PODS:
         return group.endpoint
-    return endpoint_of(cluster.pods[Key(*group.members[index].split("/"))], family)
+    return endpoint_of(cluster.pods[NamespacedName(*group.members[index].split("/"))], family)
 
 
 @pytest.mark.slow
@@ -87,7 +87,7 @@ def test_every_pod_is_in_one_group_of_pods_that_policy_treats_alike(world):
     assert sorted(name for group in groups for name in group.members) == sorted(map(str, cluster.pods))
     policies = PolicyIndex(cluster)
     for group in groups:
-        first, *others = (cluster.pods[Key(*name.split("/"))] for name in group.members)
+        first, *others = (cluster.pods[NamespacedName(*name.split("/"))] for name in group.members)
         for other in others:
             for direction in Direction:
                 assert policies.selecting_policies(first, direction) == policies.selecting_policies(other, direction)
@@ -205,7 +205,7 @@ def test_equivalent_ports_form_one_group():
         "sctp",
         "icmp",
     ]
-    assert str(PortGroup(Protocol.TCP, ((5, 5),))) == "tcp/5"
+    assert str(PortEquivalenceClass(Protocol.TCP, ((5, 5),))) == "tcp/5"
 
 
 def test_named_port_is_resolved_for_each_pod():

@@ -16,8 +16,8 @@ from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import (
     ClusterSnapshot,
     Direction,
-    Key,
     NamedPort,
+    NamespacedName,
     NetworkPolicy,
     Operator,
     Pod,
@@ -30,7 +30,7 @@ from weave.npc.policy.model import (
 from weave.npc.policy.selectors import make_selector
 from weave.npc.ruleset.changes import diff_rulesets
 from weave.npc.ruleset.compiler import Compiler, LocalPods
-from weave.npc.ruleset.interpreter import FirstPacket, trace
+from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_ruleset
 
@@ -45,20 +45,20 @@ def compiled(cluster: ClusterSnapshot) -> PolicyRuleset:
 
 def ends(cluster: ClusterSnapshot) -> list[IPAddress]:
     found = [address for pod in cluster.pods.values() for address in pod.addresses]
-    found += REMOTE if cluster.identity.name else ()
+    found += REMOTE if cluster.cluster_identity.name else ()
     return [*dict.fromkeys([*found, *OUTSIDE, *(one for node in cluster.nodes.values() for one in node.all_addresses)])]
 
 
-def packets(cluster: ClusterSnapshot) -> Iterator[FirstPacket]:
+def packets(cluster: ClusterSnapshot) -> Iterator[NewConnectionPacket]:
     for source in ends(cluster):
         for destination in ends(cluster):
             if source.version != destination.version:
                 continue
-            yield FirstPacket(source, destination)
-            yield FirstPacket(source, destination, None, 13 if source.version == 4 else 139)
+            yield NewConnectionPacket(source, destination)
+            yield NewConnectionPacket(source, destination, None, 13 if source.version == 4 else 139)
             for protocol in Protocol:
                 for port in PORTS:
-                    yield FirstPacket(source, destination, protocol, port)
+                    yield NewConnectionPacket(source, destination, protocol, port)
 
 
 @pytest.mark.slow
@@ -101,7 +101,7 @@ def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(
         replace(three, endpoint_slices={}),
         three,
         replace(three, joined_endpoints=()),
-        replace(three, identity=one.identity),
+        replace(three, cluster_identity=one.cluster_identity),
     ):
         assert compiler.compile(cluster, everything_local(cluster)) == compiled(cluster)
 
@@ -143,8 +143,8 @@ def pod(name: str, address: IPAddress) -> Pod:
 
 def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
     cluster = ClusterSnapshot(
-        {Key("default", "a"): pod("a", OUTSIDE[0])},
-        policies={Key("default", "deny"): NetworkPolicy("default", "deny", Selector(), (), None)},
+        {NamespacedName("default", "a"): pod("a", OUTSIDE[0])},
+        policies={NamespacedName("default", "deny"): NetworkPolicy("default", "deny", Selector(), (), None)},
     )
     assert compiled(cluster).chains
     assert Compiler().compile(cluster, LocalPods()) == replace(
@@ -158,18 +158,20 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
 def test_a_pod_more_changes_elements_alone() -> None:
     all_peers = (PolicyRule(None, None),)
     cluster = ClusterSnapshot(
-        {Key("default", "a"): pod("a", OUTSIDE[0])},
-        policies={Key("default", "open"): NetworkPolicy("default", "open", Selector(), all_peers, None)},
+        {NamespacedName("default", "a"): pod("a", OUTSIDE[0])},
+        policies={NamespacedName("default", "open"): NetworkPolicy("default", "open", Selector(), all_peers, None)},
     )
-    more = replace(cluster, pods={**cluster.pods, Key("default", "b"): pod("b", OUTSIDE[1])})
-    third = replace(more, pods={**more.pods, Key("default", "c"): Pod("default", "c", {}, (OUTSIDE[0] + 1,))})
+    more = replace(cluster, pods={**cluster.pods, NamespacedName("default", "b"): pod("b", OUTSIDE[1])})
+    third = replace(
+        more, pods={**more.pods, NamespacedName("default", "c"): Pod("default", "c", {}, (OUTSIDE[0] + 1,))}
+    )
     change = diff_rulesets(compiled(more), compiled(third))
     assert not change.is_structural
     assert sorted(element.name for element in change.added_elements) == ["admitted4", "ingress4", "itself4"]
 
 
 def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> None:
-    key, compiler = Key("default", "a"), Compiler()
+    key, compiler = NamespacedName("default", "a"), Compiler()
     chosen = make_selector([Requirement("app", Operator.IN, frozenset({"a"}))])
     cluster = ClusterSnapshot(
         {key: pod("a", OUTSIDE[0])}, policies={key: NetworkPolicy("default", "a", chosen, (), None)}
@@ -211,8 +213,8 @@ def test_removed_objects_leave_no_cache_entries() -> None:
             chosen = make_selector([Requirement("app", Operator.IN, frozenset({name}))])
             rule = PolicyRule((PodPeer(None, chosen),), (NamedPort(Protocol.TCP, name),))
             cluster = ClusterSnapshot(
-                {Key("default", name): pod(name, OUTSIDE[0])},
-                policies={Key("default", name): NetworkPolicy("default", name, Selector(), (rule,), None)},
+                {NamespacedName("default", name): pod(name, OUTSIDE[0])},
+                policies={NamespacedName("default", name): NetworkPolicy("default", name, Selector(), (rule,), None)},
             )
             compiler.compile(cluster, everything_local(cluster))
             compiler.compile(replace(cluster, pods={}), LocalPods())
@@ -243,19 +245,20 @@ def test_untrusted_names_cannot_inject_nft_syntax() -> None:
     )
     shared = replace(own, name="other")
     cluster = ClusterSnapshot(
-        {Key(evil, "a"): Pod(evil, "a", {evil: evil}, (OUTSIDE[0],))},
-        policies={Key(evil, evil): own, Key(evil, "other"): shared},
+        {NamespacedName(evil, "a"): Pod(evil, "a", {evil: evil}, (OUTSIDE[0],))},
+        policies={NamespacedName(evil, evil): own, NamespacedName(evil, "other"): shared},
     )
     assert evil[:5] not in render_ruleset(compiled(cluster), bridge="weave", port_prefix="vethwe", multicast=True)
 
 
 def test_denial_reason_names_the_isolating_policies() -> None:
     cluster = ClusterSnapshot(
-        {Key("default", "a"): pod("a", OUTSIDE[0])},
+        {NamespacedName("default", "a"): pod("a", OUTSIDE[0])},
         policies={
-            Key("default", name): NetworkPolicy("default", name, Selector(), (), None) for name in ("one", "two")
+            NamespacedName("default", name): NetworkPolicy("default", name, Selector(), (), None)
+            for name in ("one", "two")
         },
     )
     rules = compiled(cluster)
-    [tag] = trace(rules, FirstPacket(OUTSIDE[0] + 5, OUTSIDE[0]), Direction.INGRESS).denial_tags
+    [tag] = simulate_packet(rules, NewConnectionPacket(OUTSIDE[0] + 5, OUTSIDE[0]), Direction.INGRESS).denial_tags
     assert rules.denial_reasons[tag].policy_names == "default/one, default/two"

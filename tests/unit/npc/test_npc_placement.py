@@ -10,11 +10,11 @@ from weave.labels import POD_NAME, POD_NAMESPACE
 from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, RouterEndpoint, read_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
-from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Key, Namespace, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Namespace, NamespacedName, Pod, Protocol
 from weave.npc.ruleset.compiler import LocalPods
 
 ONE, TWO, THREE = (ip_address(f"10.32.0.{number}") for number in (1, 2, 3))
-WEB = Key("x", "web")
+WEB = NamespacedName("x", "web")
 SPACES = {"x": Namespace("x", {})}
 OF_POD = {POD_NAMESPACE: "x", POD_NAME: "web"}
 
@@ -71,7 +71,7 @@ def test_unreported_pod_is_not_admitted() -> None:
         ClusterSnapshot(), [endpoint("c", ONE, **OF_POD), endpoint("plain", TWO)]
     )
     assert placed.local_pods == LocalPods(non_pod_addresses=frozenset({TWO}))
-    assert placed.pending_pods == {WEB}
+    assert placed.unadmitted_pods == {WEB}
 
 
 def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
@@ -85,7 +85,7 @@ def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
         (replace(reported, namespaces={}), {}, {WEB}),
     ):
         placed = placement.build(cluster, [endpoint("c", ONE, **OF_POD)])
-        assert (placed.local_pods, placed.pending_pods) == (LocalPods(pods), pending)
+        assert (placed.local_pods, placed.unadmitted_pods) == (LocalPods(pods), pending)
 
 
 def test_remote_pods_come_from_the_source() -> None:
@@ -107,7 +107,7 @@ def test_pods_of_other_hosts_have_the_addresses_of_their_second_interface_too() 
 
 def test_containers_count_as_pods_without_kubernetes() -> None:
     cluster = ClusterSnapshot(
-        {Key("default", "c"): Pod("default", "c", {}, (), (ContainerPort("web", 80, Protocol.TCP),))}
+        {NamespacedName("default", "c"): Pod("default", "c", {}, (), (ContainerPort("web", 80, Protocol.TCP),))}
     )
     placed = CompilerInputBuilder(PodSource.CONTAINERS).build(
         cluster,
@@ -119,12 +119,14 @@ def test_containers_count_as_pods_without_kubernetes() -> None:
         ],
     )
     assert placed.cluster.pods == {
-        Key("default", "c"): Pod(
+        NamespacedName("default", "c"): Pod(
             "default", "c", {"app": "web"}, (ONE, TWO), (ContainerPort("web", 80, Protocol.TCP),), "h1"
         ),
-        Key("y", "far"): Pod("y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1"),
+        NamespacedName("y", "far"): Pod("y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1"),
     }
-    assert placed.local_pods == LocalPods({Key("default", "c"): (ONE, TWO)}, frozenset({ip_address("10.32.0.9")}), "h1")
+    assert placed.local_pods == LocalPods(
+        {NamespacedName("default", "c"): (ONE, TWO)}, frozenset({ip_address("10.32.0.9")}), "h1"
+    )
     assert placed.cluster.namespaces["y"].labels == {"kubernetes.io/metadata.name": "y"}
 
 
@@ -138,7 +140,7 @@ def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None
         "default/blue@h2": ({"role": "admin"}, (TWO,)),
         "default/far": ({}, (THREE,)),
     }
-    assert placed.local_pods == LocalPods({Key("default", "blue"): (ONE,)})
+    assert placed.local_pods == LocalPods({NamespacedName("default", "blue"): (ONE,)})
 
 
 def test_duplicate_nicknames_and_container_names_stay_unique() -> None:
@@ -175,12 +177,12 @@ def test_long_names_are_shortened_and_stay_unique() -> None:
         len(key.name) <= MAX_NAME_CHARACTERS and len(pod.node or "") <= MAX_NAME_CHARACTERS
         for key, pod in first.items()
     )
-    assert first[Key("default", name)].addresses == (ONE,)
+    assert first[NamespacedName("default", name)].addresses == (ONE,)
 
 
 def test_manifests_name_the_ports_of_all_containers_of_a_name() -> None:
     ports = (ContainerPort("web", 80, Protocol.TCP),)
-    cluster = ClusterSnapshot({Key("default", "blue"): Pod("default", "blue", {}, (), ports)})
+    cluster = ClusterSnapshot({NamespacedName("default", "blue"): Pod("default", "blue", {}, (), ports)})
     placed = CompilerInputBuilder(PodSource.CONTAINERS).build(
         cluster, [elsewhere("blue", ONE, "h2"), elsewhere("blue", TWO, "h3")]
     )
@@ -213,7 +215,7 @@ def test_router_endpoints_are_parsed() -> None:
         subnets=("10.32.0.0/12",),
         interface="ethwe",
     )
-    assert found.key == Key("default", "c")
+    assert found.key == NamespacedName("default", "c")
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.router_watch import RouterWatch
+from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import Compiler
 from weave.npc.source.store import Deliver
 from weave.npc.status import serve_unix
@@ -81,7 +81,7 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
         return 200, {"generation": min(len(asked), 2), "endpoints": [endpoint(f"10.32.0.{min(len(asked), 2)}")]}
 
     endpoint_store = EndpointStore()
-    watch = RouterWatch(tmp_path / "s", endpoint_store, lambda: None)
+    watch = RouterEndpointWatcher(tmp_path / "s", endpoint_store, lambda: None)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         await until(lambda: "cannot connect to the router" in watch.error)
@@ -118,7 +118,7 @@ async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_t
 
     async with trio.open_nursery() as nursery:
         async with fake_router(tmp_path / "s", answers):
-            nursery.start_soon(RouterWatch(tmp_path / "s", store, lambda: None).run)
+            nursery.start_soon(RouterEndpointWatcher(tmp_path / "s", store, lambda: None).run)
             await until(lambda: len(asked) >= 5)
         nursery.cancel_scope.cancel()
     assert asked[:5] == [("", 0), ("&joined_after=1", 1), ("&joined_after=1", 1), ("&joined_after=2", 2), ("", 0)]
@@ -126,7 +126,7 @@ async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_t
 
 @pytest.mark.parametrize(("status", "value"), [(404, {}), (200, {"what": 1}), (200, [])])
 async def test_invalid_router_response_is_an_error(tmp_path: Path, status: int, value: object) -> None:
-    watch = RouterWatch(tmp_path / "s", EndpointStore(), lambda: None)
+    watch = RouterEndpointWatcher(tmp_path / "s", EndpointStore(), lambda: None)
     async with fake_router(tmp_path / "s", lambda _: (status, value)), trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         await until(lambda: "version" in watch.error)
@@ -163,7 +163,7 @@ def controller(tmp_path: Path) -> PolicyController:
 
 def test_metrics_keep_the_names_of_weave_net_and_of_older_versions(tmp_path: Path) -> None:
     made = controller(tmp_path)
-    made.enforcer.counts.errors = 3
+    made.enforcer.update_counters.errors = 3
     made.denied_packet_counts["tcp", "80"] = 2
     lines = render_metrics(made, {}).splitlines()
     assert "weavenpc_policy_enforcement_errors 3.0" in lines

@@ -10,9 +10,9 @@ import pytest
 from weave.kube import reflector, resource
 from weave.npc.policy.fields import ManifestError
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.model import Key
+from weave.npc.policy.model import NamespacedName
 from weave.npc.source.directory import DirectorySource
-from weave.npc.source.kubernetes import KINDS, WatchTracker
+from weave.npc.source.kubernetes import KINDS, WatchHealthTracker
 from weave.npc.source.store import (
     ObjectChanged,
     ObjectKey,
@@ -58,8 +58,8 @@ def test_holdings_keep_what_did_not_change() -> None:
     assert store.cluster is before
     assert store.apply([upsert(pod(app="new"))])
     assert store.cluster.policies is before.policies
-    assert store.cluster.pods[Key("x", "web")].labels == {"app": "new"}
-    assert before.pods[Key("x", "web")].labels == {}
+    assert store.cluster.pods[NamespacedName("x", "web")].labels == {"app": "new"}
+    assert before.pods[NamespacedName("x", "web")].labels == {}
 
 
 def test_removed_object_leaves_the_store() -> None:
@@ -233,14 +233,14 @@ def test_a_directory_that_is_away_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_a_cluster_is_synced_once_every_kind_is() -> None:
-    progress = WatchTracker({kind.plural for kind in KINDS})
+    progress = WatchHealthTracker({kind.plural for kind in KINDS})
     reported = [change for kind in KINDS for change in progress.translate(kind, [reflector.InitialListDone()])]
     assert reported == [SourceSynced()]
     assert progress.translate(KINDS[0], [reflector.InitialListDone()]) == []
 
 
 def test_items_of_a_list_become_whole_manifests() -> None:
-    progress = WatchTracker(set())
+    progress = WatchHealthTracker(set())
     value = {key: part for key, part in pod().items() if key not in ("apiVersion", "kind")}
     [reported] = progress.translate(resource.PODS, [reflector.Upsert("x/web", value)])
     assert reported == parse_changed_object(WEB, {"apiVersion": "v1", "kind": "Pod", **value})
@@ -249,7 +249,7 @@ def test_items_of_a_list_become_whole_manifests() -> None:
 
 
 def test_source_is_unhealthy_while_any_watch_fails() -> None:
-    progress = WatchTracker(set())
+    progress = WatchHealthTracker(set())
     [bad] = progress.translate(resource.PODS, [reflector.WatchHealth(is_healthy=False, message="refused")])
     assert bad == SourceState(is_healthy=False, message="pods: refused")
     [still] = progress.translate(resource.NODES, [reflector.WatchHealth(is_healthy=True, message="fine")])
@@ -259,7 +259,7 @@ def test_source_is_unhealthy_while_any_watch_fails() -> None:
 
 
 def test_an_old_rbac_role_without_services_does_not_block_the_sync() -> None:
-    progress = WatchTracker({resource.SERVICES.plural})
+    progress = WatchHealthTracker({resource.SERVICES.plural})
     forbidden = reflector.WatchHealth(is_healthy=False, message="403", is_forbidden=True)
     state, synced = progress.translate(resource.SERVICES, [forbidden])
     assert isinstance(state, SourceState)
@@ -270,7 +270,7 @@ def test_an_old_rbac_role_without_services_does_not_block_the_sync() -> None:
 
 
 def test_missing_crd_is_reported_but_healthy() -> None:
-    progress = WatchTracker(set())
+    progress = WatchHealthTracker(set())
     absent = reflector.WatchHealth(
         is_healthy=True, message="clusternetworkpolicies are not installed", is_kind_absent=True
     )

@@ -13,11 +13,11 @@ from weave.npc.policy.model import CidrPeer, Direction, Protocol
 from weave.npc.ruleset.blocks import block_to_ranges, format_address
 from weave.npc.ruleset.model import (
     Accept,
+    AddressInSetMatch,
     ConnectionSide,
     CountAndDrop,
-    InSet,
-    IsHairpin,
-    Log,
+    HairpinMatch,
+    LogAction,
     Match,
     NamedPortMatch,
     NftRule,
@@ -29,14 +29,14 @@ from weave.npc.ruleset.model import (
 from weave.npc.ruleset.nft_text import render_rule, render_ruleset, strip_log_rules
 
 MATCHES: list[tuple[Match, int, str]] = [
-    (InSet(ConnectionSide.SOURCE, "s"), 4, "ct original ip saddr @s accept"),
-    (InSet(ConnectionSide.DESTINATION, "s"), 6, "ct reply ip6 saddr @s accept"),
+    (AddressInSetMatch(ConnectionSide.SOURCE, "s"), 4, "ct original ip saddr @s accept"),
+    (AddressInSetMatch(ConnectionSide.DESTINATION, "s"), 6, "ct reply ip6 saddr @s accept"),
     (PortRangeMatch(Protocol.TCP, None), 4, "meta l4proto tcp accept"),
     (PortRangeMatch(Protocol.UDP, (53, 53)), 4, "meta l4proto udp ct reply proto-src 53 accept"),
     (PortRangeMatch(Protocol.SCTP, (1, 9)), 4, "meta l4proto sctp ct reply proto-src 1-9 accept"),
     (PortSetMatch(Protocol.TCP, "p"), 4, "meta l4proto tcp ct reply proto-src @p accept"),
     (NamedPortMatch(Protocol.TCP, "n"), 4, "meta l4proto tcp ct reply ip saddr . ct reply proto-src @n accept"),
-    (IsHairpin(), 4, "ct original ip saddr . ct reply ip saddr @itself4 accept"),
+    (HairpinMatch(), 4, "ct original ip saddr . ct reply ip saddr @itself4 accept"),
 ]
 
 
@@ -52,7 +52,7 @@ def test_names_from_outside_cannot_leave_their_comment() -> None:
 
 
 def test_denials_are_logged_with_a_rate_limit_and_counted() -> None:
-    assert "limit rate" in render_rule(NftRule((), Log("tag")), 4)
+    assert "limit rate" in render_rule(NftRule((), LogAction("tag")), 4)
     assert render_rule(NftRule((), CountAndDrop(Direction.EGRESS)), 4) == "counter name refused-egress drop"
 
 
@@ -140,7 +140,7 @@ def test_options_that_make_no_sense_are_refused(words: list[str]) -> None:
 
 
 def test_a_kernel_without_reports_gets_the_same_rules_without_them() -> None:
-    chain = PolicyChain(4, (NftRule((), Log("tag")), NftRule((), CountAndDrop(Direction.EGRESS))))
+    chain = PolicyChain(4, (NftRule((), LogAction("tag")), NftRule((), CountAndDrop(Direction.EGRESS))))
     assert strip_log_rules(PolicyRuleset(chains={"refuse": chain})).chains == {
         "refuse": PolicyChain(4, (NftRule((), CountAndDrop(Direction.EGRESS)),))
     }

@@ -24,7 +24,7 @@ from weave.npc.explain.replay import (
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex
-from weave.npc.policy.model import ClusterSnapshot, Key, NetworkPolicy, Pod, Protocol
+from weave.npc.policy.model import ClusterSnapshot, NamespacedName, NetworkPolicy, Pod, Protocol
 from weave.npc.policy.selectors import EVERYTHING
 
 NAMES = ("a", "b", "c", "db", "web-6d5f7c9b8-x2x4z")
@@ -196,7 +196,7 @@ def test_host_always_reaches_its_local_pods() -> None:
 def test_replay_cuts_what_only_the_new_policies_deny(before: ClusterSnapshot, data: st.DataObject) -> None:
     addresses = st.sampled_from([str(one) for pod in before.pods.values() for one in pod.addresses])
     talks = data.draw(st.sets(st.tuples(addresses, addresses, st.sampled_from(("tcp", "udp")), st.just(80))))
-    shut = {Key(name, "shut"): NetworkPolicy(name, "shut", EVERYTHING, (), None) for name in NAMESPACES}
+    shut = {NamespacedName(name, "shut"): NetworkPolicy(name, "shut", EVERYTHING, (), None) for name in NAMESPACES}
     after = replace(before, policies=shut, cluster_policies={})
     found = replay_flows(before, after, flows_between(before, talks), owners_of(before))
     old = PolicyIndex(before)

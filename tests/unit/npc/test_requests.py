@@ -14,7 +14,7 @@ from weave.npc.policy.requests import (
     NOT_HTTP,
     PLACEHOLDER,
     HttpRequest,
-    exclude_from_regex,
+    exclude_chars_from_regex,
     expanded_regex_length,
     matches_request,
     normalise_path,
@@ -205,8 +205,8 @@ def test_a_pattern_that_programs_read_differently_is_refused(pattern: str) -> No
     ],
 )
 def test_a_confined_pattern_ends_with_its_field(pattern: str, inside: str, outside: str) -> None:
-    assert re.fullmatch(exclude_from_regex(parse_regex(pattern, "spec"), " "), inside)
-    assert not re.fullmatch(exclude_from_regex(pattern, " "), outside)
+    assert re.fullmatch(exclude_chars_from_regex(parse_regex(pattern, "spec"), " "), inside)
+    assert not re.fullmatch(exclude_chars_from_regex(pattern, " "), outside)
 
 
 @pytest.mark.parametrize(

@@ -7,14 +7,14 @@ from hypothesis import strategies as st
 from tests.conformance.policy.naive import _selects as naively_selects
 from tests.unit.npc.worlds import labels, selectors
 from weave.npc.policy.fields import ManifestError
-from weave.npc.policy.selectors import EVERYTHING, format_selector, parse_selector, selects
+from weave.npc.policy.selectors import EVERYTHING, format_selector, parse_selector, selector_matches
 
 
 @pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(selectors(), labels)
 def test_selectors_follow_the_specification(selector, subject):
-    assert selects(parse_selector(selector, "it"), subject) is naively_selects(selector, subject)
+    assert selector_matches(parse_selector(selector, "it"), subject) is naively_selects(selector, subject)
 
 
 @given(st.permutations(["a", "b"]))

@@ -13,19 +13,19 @@ from tests.unit.npc.random_clusters import NAMESPACES, OUTSIDE, PORTS, clusters,
 from weave.addresses import parse_address
 from weave.npc.explain.identity import WorkloadIndex
 from weave.npc.explain.replay import replay_flows
-from weave.npc.explain.suggestion import Suggestion, select_flows_to_allow, suggest_policies
+from weave.npc.explain.suggestion import PolicySuggestions, select_flows_to_allow, suggest_policies
 from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import NAME_LABEL, build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.matrix import replace_policies
-from weave.npc.policy.model import DNS_PORT, ClusterSnapshot, Key, Namespace, Pod, Protocol
+from weave.npc.policy.model import DNS_PORT, ClusterSnapshot, Namespace, NamespacedName, Pod, Protocol
 from weave.npc.policy.requests import NOT_HTTP, HttpRequest
-from weave.npc.policy.selectors import selects
+from weave.npc.policy.selectors import selector_matches
 from weave.npc.source.files import read_objects
 
 
-def applied(cluster: ClusterSnapshot, found: Suggestion) -> ClusterSnapshot:
+def applied(cluster: ClusterSnapshot, found: PolicySuggestions) -> ClusterSnapshot:
     """Return a cluster with the suggested policies, as they are read from YAML."""
     contents = read_objects(suggestion_yaml(found, "1h").encode(), is_json=False)
     policies = build_snapshot([one.value for one in contents.objects.values()])
@@ -40,7 +40,7 @@ def records(draw: st.DrawFn) -> tuple[ClusterSnapshot, set[tuple[str, str, str, 
     """Generate pods without policies, and flows between them."""
     found = [draw(pods(number)) for number in range(1, draw(st.integers(1, 5)) + 1)]
     cluster = ClusterSnapshot(
-        {Key(pod.namespace, pod.name): pod for pod in found},
+        {NamespacedName(pod.namespace, pod.name): pod for pod in found},
         {name: Namespace(name, {NAME_LABEL: name}) for name in NAMESPACES},
     )
     own = [str(address) for pod in cluster.pods.values() for address in pod.addresses]
@@ -142,14 +142,16 @@ labels = st.dictionaries(
 @given(st.lists(labels, min_size=1, max_size=6))
 def test_a_workload_is_selected_and_nothing_else(found: list[Mapping[str, str]]) -> None:
     cluster = ClusterSnapshot(
-        {Key("x", f"p{number}"): Pod("x", f"p{number}", own, ()) for number, own in enumerate(found)}
+        {NamespacedName("x", f"p{number}"): Pod("x", f"p{number}", own, ()) for number, own in enumerate(found)}
     )
     workloads = WorkloadIndex(cluster)
     for pod in cluster.pods.values():
         workload = workloads.workload_of(pod)
-        selected = tuple(key for key, other in cluster.pods.items() if selects(workload.selector, other.labels))
+        selected = tuple(
+            key for key, other in cluster.pods.items() if selector_matches(workload.selector, other.labels)
+        )
         assert workload.pods == selected
-        assert Key("x", pod.name) in selected
+        assert NamespacedName("x", pod.name) in selected
 
 
 def pod(namespace: str, name: str, address: str, **own: str) -> Pod:

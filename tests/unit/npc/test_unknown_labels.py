@@ -18,7 +18,7 @@ from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import (
     ClusterPeer,
     ClusterSnapshot,
-    Key,
+    NamespacedName,
     NetworkPolicy,
     Operator,
     PodPeer,
@@ -28,7 +28,7 @@ from weave.npc.policy.model import (
     Selector,
 )
 from weave.npc.policy.selectors import EVERYTHING
-from weave.npc.policy.unknown_labels import UnknownLabelGuard
+from weave.npc.policy.unknown_labels import UnknownLabelDenyRules
 
 UNKNOWN = {LABELS_UNKNOWN: "true"}
 LOST, DB, WEB = (ip_address(f"10.32.0.{number}") for number in (1, 2, 3))
@@ -43,12 +43,14 @@ NO_APP = Selector((Requirement("app", Operator.DOES_NOT_EXIST),))
 
 def admitting(selector):
     policy = NetworkPolicy("default", "db", IS_DB, (PolicyRule((PodPeer(None, selector),), None),), None)
-    return ClusterSnapshot(policies={Key("default", "db"): policy})
+    return ClusterSnapshot(policies={NamespacedName("default", "db"): policy})
 
 
 def allowed_pairs(cluster):
     policies = PolicyIndex(
-        UnknownLabelGuard().apply(CompilerInputBuilder(PodSource.CONTAINERS).build(cluster, ENDPOINTS).cluster)
+        UnknownLabelDenyRules().add_deny_rules(
+            CompilerInputBuilder(PodSource.CONTAINERS).build(cluster, ENDPOINTS).cluster
+        )
     )
     pairs = [(LOST, DB), (LOST, WEB), (WEB, LOST), (DB, WEB)]
     return [pair for pair in pairs if evaluate(policies, PodConnection(*map(policies.endpoint_at, pair))).is_allowed]
@@ -93,7 +95,10 @@ def test_losing_labels_never_allows_a_denied_connection(cluster, data):
         key: replace(pod, labels=UNKNOWN, name=str(key), namespace="default", ports=()) if key in lost else pod
         for key, pod in cluster.pods.items()
     }
-    known, unknown = PolicyIndex(cluster), PolicyIndex(UnknownLabelGuard().apply(replace(cluster, pods=pods)))
+    known, unknown = (
+        PolicyIndex(cluster),
+        PolicyIndex(UnknownLabelDenyRules().add_deny_rules(replace(cluster, pods=pods))),
+    )
 
     def allows(policies, packet):
         ends = policies.endpoint_at(packet.source), policies.endpoint_at(packet.destination)

@@ -13,7 +13,7 @@ from weave.config.settings import parse_settings
 from weave.controllers.containers.range_watch import diverts_container_traffic
 from weave.errors import LocalError
 from weave.ipam import Consensus
-from weave.ipam.bootstrap.modes import Rejoin
+from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.encoding.rows import table_names
 from weave.net import ForeignRoute
 from weave.router import first_start
@@ -37,7 +37,7 @@ def prepared(*words: str, store: MemoryStore | None = None, routes: tuple[str, .
     async def prepare() -> object:
         trio.socket.set_custom_hostname_resolver(NameServer())
         return (
-            await first_start.prepare(
+            await first_start.prepare_first_start(
                 parse_settings(words, {}),
                 store or MemoryStore(),
                 OWN,
@@ -108,8 +108,8 @@ def test_a_route_is_reported_if_it_takes_packets_for_containers(destination: str
 @pytest.mark.parametrize(
     ("args", "mode"),
     [
-        ([], Rejoin("the bridge weave")),
-        (["self.example"], Rejoin("the bridge weave")),
+        ([], RejoinMode("the bridge weave")),
+        (["self.example"], RejoinMode("the bridge weave")),
         (["192.0.2.2"], Consensus(2)),
         (["--ipalloc-init=consensus=1"], Consensus(1)),
     ],

@@ -9,9 +9,9 @@ from weave.controllers.containers.endpoints import MAX_ADDRESSES, encode_endpoin
 from weave.errors import LocalError
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint
-from weave.router.gossip_rules import decoders
+from weave.router.gossip_rules import gossip_decoders_by_channel
 
-CONFIG = MeshConfig(decoders=decoders(name(1)))
+CONFIG = MeshConfig(decoders=gossip_decoders_by_channel(name(1)))
 
 
 def endpoint(addresses: int) -> tuple[bytes, bytes]:

@@ -19,9 +19,9 @@ AFTER_ONE, AFTER_TWO = {b"a": b"1", b"b": b"1"}, {b"a": b"2"}
 def test_what_is_not_synced_is_not_seen() -> None:
     disk = MemoryDisk()
     disk.write(ONE)
-    assert (disk.read("t"), disk.unsynced) == ({}, 1)
+    assert (disk.read("t"), disk.unsynced_count) == ({}, 1)
     disk.sync()
-    assert (disk.read("t"), disk.unsynced) == (AFTER_ONE, 0)
+    assert (disk.read("t"), disk.unsynced_count) == (AFTER_ONE, 0)
 
 
 @pytest.mark.parametrize(("keep", "left"), [(0, {}), (1, AFTER_ONE), (2, AFTER_TWO), (9, AFTER_TWO)])
@@ -83,7 +83,7 @@ async def test_without_auto_sync_commits_wait_for_it() -> None:
         nursery.start_soon(store.commit, ONE)
         nursery.start_soon(store.commit, TWO)
         await trio.testing.wait_all_tasks_blocked()
-        assert (await store.read("t"), store.disk.unsynced) == ({}, 2)
+        assert (await store.read("t"), store.disk.unsynced_count) == ({}, 2)
         store.sync()
     assert await store.read("t") in (AFTER_TWO, AFTER_ONE)
 

@@ -13,7 +13,7 @@ from weave.system import process
 
 def test_a_body_that_ends_is_exit_status_0() -> None:
     with pytest.raises(SystemExit) as ended:
-        process.run("weave", lambda: None)
+        process.run_and_exit("weave", lambda: None)
     assert ended.value.code == 0
 
 
@@ -31,13 +31,13 @@ def test_what_could_not_be_is_one_line(failure: Exception) -> None:
         raise failure
 
     with pytest.raises(SystemExit) as ended:
-        process.run("weave", body)
+        process.run_and_exit("weave", body)
     assert ended.value.code == "weave: cannot do it"
 
 
 def test_a_defect_is_not_hidden() -> None:
     with pytest.raises(ExceptionGroup):
-        process.run("weave", lambda: trio.run(_fail))
+        process.run_and_exit("weave", lambda: trio.run(_fail))
 
 
 async def _fail() -> None:

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 
 from weave.addresses import IPInterface
-from weave.api.errors import FeatureOff, NotFound
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.errors import FeatureDisabled, NotFound
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 
-LEGACY = Field("check-alive", FieldType.FLAG, "For compatibility with old clients; has no effect.", example=True)
+LEGACY = ArgumentSpec("check-alive", FieldType.FLAG, "For compatibility with old clients; has no effect.", example=True)
 _BY_IDENT = "/ip/{ident}"
 _BY_SUBNET = "/ip/{ident}/{address}/{length}"
 
@@ -44,7 +44,7 @@ async def _allocate_address(call: ApiCall) -> ApiReply:
 
 
 async def _claim_address(call: ApiCall) -> ApiReply:
-    await call.components.address_manager.claim(call.path_parameters["ident"], call.path_interface())
+    await call.components.address_manager.claim(call.path_parameters["ident"], call.cidr_from_url_path())
     return DONE
 
 
@@ -63,7 +63,7 @@ async def _wait_for_ipam_consensus(call: ApiCall) -> ApiReply:
 async def _get_default_subnet(call: ApiCall) -> ApiReply:
     ipam = call.control.report()["IPAM"]
     if ipam is None:
-        raise FeatureOff("IPAM is disabled on this router (--ipalloc-range none)")
+        raise FeatureDisabled("IPAM is disabled on this router (--ipalloc-range none)")
     return ApiReply(ipam["DefaultSubnet"], {"default_subnet": ipam["DefaultSubnet"]})
 
 

@@ -16,7 +16,7 @@ from weave.api.control import (
 )
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.labels import parse_labels
@@ -31,7 +31,7 @@ MAX_GENERATION = (1 << 53) - 1
 _INTERFACE = re.compile(r"[^\s/:]{1,15}")
 """The kernel's rule for interface names, without the exceptions `.` and `..`."""
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
-_REQUESTS = Field(
+_REQUESTS = ArgumentSpec(
     "addresses",
     FieldType.TEXTS,
     "10.32.0.5/12 or ip:… for one address, net:10.32.2.0/24 for any of a "
@@ -244,7 +244,7 @@ async def _expose(call: ApiCall) -> ApiReply:
 
 
 async def _expose_address(call: ApiCall) -> ApiReply:
-    requests = parse_address_requests([str(call.path_interface())])
+    requests = parse_address_requests([str(call.cidr_from_url_path())])
     await call.components.exposure.expose(requests, None, masquerade=not call.flag("skipNAT"))
     return DONE
 
@@ -254,22 +254,24 @@ async def _unexpose_host(call: ApiCall) -> ApiReply:
 
 
 _NETNS_FIELDS = (
-    Field("netns", FieldType.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
-    Field(
+    ArgumentSpec("netns", FieldType.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
+    ArgumentSpec(
         "pid", FieldType.NUMBER, "A process in that namespace, instead of its path.", 4711, minimum=1, maximum=MAX_PID
     ),
 )
 _ATTACH_FIELDS = (
     *_NETNS_FIELDS,
-    Field("interface", FieldType.TEXT, f"Name inside the container; {DEFAULT_INTERFACE} by default.", "eth0"),
+    ArgumentSpec("interface", FieldType.TEXT, f"Name inside the container; {DEFAULT_INTERFACE} by default.", "eth0"),
     _REQUESTS,
-    Field("fqdns", FieldType.TEXTS, "Names to register with its addresses.", ("c1.weave.local.",)),
-    Field("own_fqdn", FieldType.TEXT, "The default DNS name, used if `fqdns` is empty.", "c1.weave.local."),
-    Field("mac", FieldType.TEXT, "Its MAC address; derived by default.", "02:42:ac:11:00:02"),
-    Field("mtu", FieldType.NUMBER, "Its MTU; the bridge MTU by default.", 1400, minimum=MIN_MTU, maximum=MAX_MTU),
-    Field("default_route", FieldType.FLAG, "Make the bridge its default gateway.", example=False),
-    Field("multicast_route", FieldType.FLAG, "Send its multicast over this network (default).", example=True),
-    Field("labels", FieldType.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
+    ArgumentSpec("fqdns", FieldType.TEXTS, "Names to register with its addresses.", ("c1.weave.local.",)),
+    ArgumentSpec("own_fqdn", FieldType.TEXT, "The default DNS name, used if `fqdns` is empty.", "c1.weave.local."),
+    ArgumentSpec("mac", FieldType.TEXT, "Its MAC address; derived by default.", "02:42:ac:11:00:02"),
+    ArgumentSpec(
+        "mtu", FieldType.NUMBER, "Its MTU; the bridge MTU by default.", 1400, minimum=MIN_MTU, maximum=MAX_MTU
+    ),
+    ArgumentSpec("default_route", FieldType.FLAG, "Make the bridge its default gateway.", example=False),
+    ArgumentSpec("multicast_route", FieldType.FLAG, "Send its multicast over this network (default).", example=True),
+    ArgumentSpec("labels", FieldType.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
 )
 OPERATIONS = (
     Operation(
@@ -307,7 +309,7 @@ OPERATIONS = (
         _ADDRESSES_ANSWER,
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
-        fields=(Field("interface", FieldType.TEXT, "One of its interfaces; all by default.", "eth0"), _REQUESTS),
+        fields=(ArgumentSpec("interface", FieldType.TEXT, "One of its interfaces; all by default.", "eth0"), _REQUESTS),
     ),
     Operation(
         "GET",
@@ -339,14 +341,14 @@ OPERATIONS = (
         deadline_s=WAIT_DEADLINE_S,
         may_wait=True,
         fields=(
-            Field(
+            ArgumentSpec(
                 "after",
                 FieldType.NUMBER,
                 "Wait until the generation differs from this value.",
                 1,
                 maximum=MAX_GENERATION,
             ),
-            Field(
+            ArgumentSpec(
                 "joined_after",
                 FieldType.NUMBER,
                 "Also stop waiting when `joined_generation` differs from "
@@ -367,8 +369,8 @@ OPERATIONS = (
         may_wait=True,
         fields=(
             _REQUESTS,
-            Field("fqdn", FieldType.TEXT, "Name to register with them.", "h1.weave.local."),
-            Field(
+            ArgumentSpec("fqdn", FieldType.TEXT, "Name to register with them.", "h1.weave.local."),
+            ArgumentSpec(
                 "masquerade",
                 FieldType.FLAG,
                 "Let containers reach other networks through the host's address (default).",
@@ -385,7 +387,7 @@ OPERATIONS = (
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
         may_wait=True,
-        fields=(Field("skipNAT", FieldType.FLAG, "Do not masquerade.", example=False),),
+        fields=(ArgumentSpec("skipNAT", FieldType.FLAG, "Do not masquerade.", example=False),),
     ),
     Operation(
         "DELETE",

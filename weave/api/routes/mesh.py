@@ -2,7 +2,7 @@
 
 from dataclasses import asdict
 
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 
 _PEERS = "Hosts as name or address, optionally with :port."
@@ -48,8 +48,8 @@ OPERATIONS = (
         "nothing",
         openapi_tag="mesh",
         fields=(
-            Field("peer", FieldType.TEXTS, _PEERS, ("192.0.2.7:6783",)),
-            Field("replace", FieldType.FLAG, "Replace all existing targets.", example=True),
+            ArgumentSpec("peer", FieldType.TEXTS, _PEERS, ("192.0.2.7:6783",)),
+            ArgumentSpec("replace", FieldType.FLAG, "Replace all existing targets.", example=True),
         ),
     ),
     Operation(
@@ -59,7 +59,7 @@ OPERATIONS = (
         _forget_peers,
         "nothing",
         openapi_tag="mesh",
-        fields=(Field("peer", FieldType.TEXTS, _PEERS, ("192.0.2.7:6783",), required=True),),
+        fields=(ArgumentSpec("peer", FieldType.TEXTS, _PEERS, ("192.0.2.7:6783",), required=True),),
     ),
     Operation(
         "POST",
@@ -95,7 +95,7 @@ OPERATIONS = (
         "nothing, before the router has exited",
         openapi_tag="mesh",
         fields=(
-            Field(
+            ArgumentSpec(
                 "wipe",
                 FieldType.FLAG,
                 "Also remove its state, its bridge and everything else it created.",

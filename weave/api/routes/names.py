@@ -1,16 +1,16 @@
 """API operations that register, remove and resolve DNS names, and return the DNS server's address."""
 
-from weave.api.errors import FeatureOff, NotFound
+from weave.api.errors import FeatureDisabled, NotFound
 from weave.api.report import DnsReport
 from weave.api.routes.addresses import LEGACY
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 
 
 def _require_dns_report(call: ApiCall) -> DnsReport:
     dns = call.control.report()["DNS"]
     if dns is None:
-        raise FeatureOff("this router runs without DNS (--no-dns)")
+        raise FeatureDisabled("this router runs without DNS (--no-dns)")
     return dns
 
 
@@ -66,7 +66,7 @@ async def _update_service_names(call: ApiCall) -> ApiReply:
     return DONE
 
 
-_FQDN = Field("fqdn", FieldType.TEXT, "Only this name.", "c1.weave.local.")
+_FQDN = ArgumentSpec("fqdn", FieldType.TEXT, "Only this name.", "c1.weave.local.")
 _ONE = "/name/{container}/{address}"
 _REMOVED = "nothing, even if no name matched"
 OPERATIONS = (
@@ -106,7 +106,7 @@ OPERATIONS = (
         "nothing",
         openapi_tag="names",
         fields=(
-            Field("fqdn", FieldType.TEXT, "The name; the domain is optional.", "c1.weave.local.", required=True),
+            ArgumentSpec("fqdn", FieldType.TEXT, "The name; the domain is optional.", "c1.weave.local.", required=True),
             LEGACY,
         ),
     ),
@@ -126,7 +126,7 @@ OPERATIONS = (
         _remove_name,
         _REMOVED,
         openapi_tag="names",
-        fields=(Field("fqdn", FieldType.TEXT, "The name.", "c1.weave.local.", required=True),),
+        fields=(ArgumentSpec("fqdn", FieldType.TEXT, "The name.", "c1.weave.local.", required=True),),
     ),
     Operation(
         "DELETE",

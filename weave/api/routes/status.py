@@ -1,7 +1,7 @@
 """Operations that read a router's state: report, status pages, traces, checks and metrics."""
 
-from weave.api.errors import FeatureOff, NotFound
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.errors import FeatureDisabled, NotFound
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.text.check import render_check
 from weave.api.text.status import PARTS, render_overview, render_status_page, status_page_to_json
@@ -24,7 +24,7 @@ async def _get_status_page(call: ApiCall) -> ApiReply:
     report = call.control.report()
     value = status_page_to_json(report, name)
     if value is None:
-        raise FeatureOff(f"no status available: this router runs without {PARTS[name].service}")
+        raise FeatureDisabled(f"no status available: this router runs without {PARTS[name].service}")
     return ApiReply(render_status_page(report, name), value, status=200 if call.control.ready else 503)
 
 
@@ -54,7 +54,7 @@ async def _get_metrics(call: ApiCall) -> ApiReply:
 
 
 _END = "An address, a name, a container id or its prefix, NAMESPACE/POD, a peer, or `host` for this host."
-_PORT = Field(
+_PORT = ArgumentSpec(
     "port",
     FieldType.TEXT,
     "Protocol and port, or `icmp`; tcp/80 by default. The port does not have to be open.",
@@ -98,8 +98,8 @@ OPERATIONS = (
         deadline_s=WAIT_DEADLINE_S,
         may_wait=True,
         fields=(
-            Field("from", FieldType.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
-            Field("to", FieldType.TEXT, _END, "web.weave.local", required=True),
+            ArgumentSpec("from", FieldType.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
+            ArgumentSpec("to", FieldType.TEXT, _END, "web.weave.local", required=True),
             _PORT,
         ),
     ),
@@ -113,10 +113,10 @@ OPERATIONS = (
         deadline_s=WAIT_DEADLINE_S,
         may_wait=True,
         fields=(
-            Field(
+            ArgumentSpec(
                 "from", FieldType.TEXT, f"{_END} If set, probes are sent; otherwise all hosts are checked.", "10.32.0.1"
             ),
-            Field("to", FieldType.TEXT, _END, "web.weave.local"),
+            ArgumentSpec("to", FieldType.TEXT, _END, "web.weave.local"),
             _PORT,
         ),
     ),

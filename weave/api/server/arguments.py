@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import NoReturn
 from urllib.parse import parse_qsl, unquote
 
-from weave.api.server.operations import Field, FieldType, Operation, Value
+from weave.api.server.operations import ArgumentSpec, FieldType, Operation, Value
 from weave.errors import LocalError
 
 MAX_TEXT = 1024
@@ -50,7 +50,7 @@ def read_arguments(operation: Operation, query: bytes, content_type: str, body: 
     return given
 
 
-def _parse_body(fields: Mapping[str, Field], content_type: str, body: bytes) -> dict[str, Value]:
+def _parse_body(fields: Mapping[str, ArgumentSpec], content_type: str, body: bytes) -> dict[str, Value]:
     kind = content_type.partition(";")[0].strip().lower()
     if not body:
         return {}
@@ -61,7 +61,7 @@ def _parse_body(fields: Mapping[str, Field], content_type: str, body: bytes) -> 
     raise LocalError(f"the request's Content-Type must be {JSON} or {FORM}, not {kind}")
 
 
-def _parse_urlencoded(fields: Mapping[str, Field], encoded: bytes) -> dict[str, Value]:
+def _parse_urlencoded(fields: Mapping[str, ArgumentSpec], encoded: bytes) -> dict[str, Value]:
     """Parse a query or form (`name=value&name=value`). A list field repeats its name."""
     given: dict[str, Value] = {}
     for name, text in _split_urlencoded(encoded):
@@ -84,7 +84,7 @@ def _split_urlencoded(encoded: bytes) -> list[tuple[str, str]]:
         raise LocalError(f"cannot parse the query string or form data: {exc}") from exc
 
 
-def _parse_text_value(field: Field, text: str) -> Value:
+def _parse_text_value(field: ArgumentSpec, text: str) -> Value:
     match field.type:
         case FieldType.FLAG:
             if text.lower() not in _FLAGS:
@@ -98,7 +98,7 @@ def _parse_text_value(field: Field, text: str) -> Value:
             return _validate_text(field.name, text)
 
 
-def _parse_json_body(fields: Mapping[str, Field], body: bytes) -> dict[str, Value]:
+def _parse_json_body(fields: Mapping[str, ArgumentSpec], body: bytes) -> dict[str, Value]:
     try:
         document = json.loads(
             body.decode("utf-8"), parse_constant=_refuse_json_constant, object_pairs_hook=_refuse_duplicate_keys
@@ -125,7 +125,7 @@ def _refuse_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]
     return unique
 
 
-def _parse_json_value(field: Field, value: object) -> Value:
+def _parse_json_value(field: ArgumentSpec, value: object) -> Value:
     match field.type, value:
         case (FieldType.TEXT, str()):
             return _validate_text(field.name, value)
@@ -149,7 +149,7 @@ _JSON_WORDS = {
 }
 
 
-def _require_field(fields: Mapping[str, Field], name: str) -> Field:
+def _require_field(fields: Mapping[str, ArgumentSpec], name: str) -> ArgumentSpec:
     if name not in fields:
         known = ", ".join(fields) or "nothing"
         raise LocalError(f"{name[:64]!r} is not a field of this request; the valid fields are: {known}")
@@ -162,7 +162,7 @@ def _validate_text(name: str, text: str) -> str:
     return text
 
 
-def _validate_number(field: Field, number: int) -> int:
+def _validate_number(field: ArgumentSpec, number: int) -> int:
     if not field.minimum <= number <= field.maximum:
         raise LocalError(f"{field.name!r} should be from {field.minimum} to {field.maximum}")
     return number

@@ -30,7 +30,7 @@ class BodyLimit:
     """The outermost ASGI application. It limits body size, upload time, and the number of concurrent requests."""
 
     answer: Answer
-    active_requests: int = 0
+    active_request_count: int = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Read one request and forward it to the inner application, or reject it if it exceeds a limit."""
@@ -44,19 +44,19 @@ class BodyLimit:
             response.headers["Connection"] = "close"
             await response(scope, receive, send)
             return
-        self.active_requests += 1
+        self.active_request_count += 1
         try:
             await self.answer(scope, receive, send, bytes(upload.body))
         finally:
-            self.active_requests -= 1
+            self.active_request_count -= 1
 
     def _check_limits(self, upload: "_Upload") -> Response | None:
         if upload.size_with_chunk_overhead > MAX_COST or len(upload.body) > MAX_BODY:
             return error_response(413, "too-large", f"body too large: a request may carry up to {MAX_BODY} bytes")
         if not upload.is_complete:
             return error_response(408, "too-slow", f"the body did not arrive within {BODY_DEADLINE_S:g} s")
-        if self.active_requests >= MAX_REQUESTS:
-            return error_response(503, "busy", f"too many concurrent requests ({self.active_requests}); try again")
+        if self.active_request_count >= MAX_REQUESTS:
+            return error_response(503, "busy", f"too many concurrent requests ({self.active_request_count}); try again")
         return None
 
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 from weave import __version__
-from weave.api.server.operations import MAX_WAIT_S, PATH_PARAMETERS, Field, FieldType, Operation
+from weave.api.server.operations import MAX_WAIT_S, PATH_PARAMETERS, ArgumentSpec, FieldType, Operation
 
 _BRACES = re.compile(r"{(\w+)}")
 _ERROR = {"$ref": "#/components/schemas/Error"}
@@ -75,7 +75,7 @@ def _path_parameter(name: str) -> dict[str, object]:
     }
 
 
-def _query_parameter(field: Field) -> dict[str, object]:
+def _query_parameter(field: ArgumentSpec) -> dict[str, object]:
     return {
         "name": field.name,
         "in": "query",
@@ -85,7 +85,7 @@ def _query_parameter(field: Field) -> dict[str, object]:
     }
 
 
-def _field_schema(field: Field) -> dict[str, object]:
+def _field_schema(field: ArgumentSpec) -> dict[str, object]:
     match field.type:
         case FieldType.TEXT:
             kind: dict[str, object] = {"type": "string"}

@@ -31,7 +31,7 @@ class FieldType(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Field:
+class ArgumentSpec:
     """One argument of an operation, given in the query, in a form or in a JSON object."""
 
     name: str
@@ -58,7 +58,7 @@ class Operation:
     handler: Handler
     response_description: str
     """A description of the successful response."""
-    fields: tuple[Field, ...] = ()
+    fields: tuple[ArgumentSpec, ...] = ()
     openapi_tag: str = ""
     deadline_s: float = DEFAULT_DEADLINE_S
     may_wait: bool = False
@@ -69,7 +69,7 @@ class Operation:
     """The operation is read-only, and is also served on the metrics port."""
 
     @property
-    def all_fields(self) -> tuple[Field, ...]:
+    def all_fields(self) -> tuple[ArgumentSpec, ...]:
         """Return the arguments of this operation, plus `timeout` if the operation may block."""
         return (*self.fields, TIMEOUT) if self.may_wait else self.fields
 
@@ -130,7 +130,7 @@ class ApiCall:
         """Parse the IP address in the request's URL path."""
         return parse_address(self.path_parameters["address"])
 
-    def path_interface(self) -> IPInterface:
+    def cidr_from_url_path(self) -> IPInterface:
         """Parse the IP address and prefix length in the request's URL path."""
         return parse_interface(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
 
@@ -139,7 +139,7 @@ class ApiCall:
         return parse_network(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
 
 
-TIMEOUT = Field(
+TIMEOUT = ArgumentSpec(
     "timeout", FieldType.NUMBER, "Longest time to wait, in seconds; then 504.", 30, minimum=1, maximum=MAX_WAIT_S
 )
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import trio
 from starlette.responses import Response
 
-from weave.api.errors import Conflict, FeatureOff, NotFound, NotReady
+from weave.api.errors import Conflict, FeatureDisabled, NotFound, RouterNotReady
 from weave.errors import EnvironmentFailure, LocalError, RemoteError, WeaveError
 
 log = logging.getLogger("weave.api")
@@ -42,10 +42,10 @@ DONE = ApiReply()
 # The first matching exception type determines the HTTP status.
 _REFUSALS: tuple[tuple[type[BaseException], int, str], ...] = (
     (NotFound, 404, "not-found"),
-    (FeatureOff, 404, "off"),
+    (FeatureDisabled, 404, "off"),
     (Conflict, 409, "conflict"),
     (LocalError, 400, "refused"),
-    (NotReady, 503, "not-ready"),
+    (RouterNotReady, 503, "not-ready"),
     (EnvironmentFailure, 503, "environment"),
     (RemoteError, 503, "peer"),
 )

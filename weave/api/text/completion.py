@@ -55,7 +55,7 @@ def service_names(report: Report) -> list[str]:
     return sorted(row["Name"] for row in report.get("Services", []))
 
 
-def peer_targets(report: Report) -> list[str]:
+def configured_peer_addresses(report: Report) -> list[str]:
     """Return the configured peer addresses that the router connects to."""
     return sorted(report["Router"]["Targets"])
 

@@ -49,8 +49,8 @@ def render_overview(report: Report) -> str:
     blocks = [
         [("Version", report["Version"])],
         _router_block(report),
-        _ipam_block(report["IPAM"]),
-        _ipam_block(report["IPAM6"]),
+        _ipam_status_fields(report["IPAM"]),
+        _ipam_status_fields(report["IPAM6"]),
         _dns_block(report),
         _bridge_block(report),
     ]
@@ -89,7 +89,7 @@ def _format_state_counts(counts: Counter[str], frame: str) -> str:
     return " " + frame.format(", ".join(known + others)) if counts else ""
 
 
-def _ipam_block(ipam: IpamReport | None) -> list[tuple[str, str]]:
+def _ipam_status_fields(ipam: IpamReport | None) -> list[tuple[str, str]]:
     if ipam is None:
         return []
     return [

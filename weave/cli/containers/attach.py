@@ -13,7 +13,7 @@ from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import client, print_addresses, with_output_options
 from weave.cli.containers.dns import qualify_name
 from weave.cli.containers.resolve import find_running_container, identify_container, lacks_valid_dns_name
-from weave.cli.containers.runtime_files import ContainerTarget
+from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
 from weave.system.text_files import read_file
 
@@ -174,7 +174,7 @@ def attach(
 
 def _attach_secondary(
     router: Client,
-    target: ContainerTarget,
+    target: ResolvedContainer,
     plugin: str,
     addresses: Sequence[str],
     interface: str | None,
@@ -196,7 +196,7 @@ def _parse_address_requests(arguments: Sequence[str]) -> list[str]:
     return [format_address_request(request) for request in parse_address_requests(arguments)]
 
 
-def _default_fqdn(router: Client, target: ContainerTarget) -> str | None:
+def _default_fqdn(router: Client, target: ResolvedContainer) -> str | None:
     """Return the container's default DNS name; None if the container has no name, or if DNS is disabled."""
     try:
         return None if target.fqdn is None else qualify_name(router, target.fqdn)
@@ -206,7 +206,7 @@ def _default_fqdn(router: Client, target: ContainerTarget) -> str | None:
         raise
 
 
-def _rewrite_container_hosts(target: ContainerTarget, response: object, extra_hosts: Sequence[str]) -> None:
+def _rewrite_container_hosts(target: ResolvedContainer, response: object, extra_hosts: Sequence[str]) -> None:
     assert isinstance(response, dict)
     if target.hosts_file is None:
         raise LocalError(f"{target.owner_id} is attached, but has no /etc/hosts of its own, so --rewrite-hosts failed")

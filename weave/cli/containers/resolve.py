@@ -15,7 +15,7 @@ import subprocess
 
 from weave.api.client import NotRunning, Unreachable, decode_json, exchange
 from weave.api.http1 import HttpResponse, encode_request, request_path
-from weave.cli.containers.runtime_files import ContainerTarget, find_container_in_state_files
+from weave.cli.containers.runtime_files import ResolvedContainer, find_container_in_state_files
 from weave.cli.containers.workloads import find_container_id
 from weave.errors import LocalError
 
@@ -32,12 +32,12 @@ _HOST_NAME = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?", re.IGNORECASE)
 """The pattern of a valid DNS label. A name with a dot would be in another domain."""
 
 
-def identify_container(argument: str) -> ContainerTarget:
+def identify_container(argument: str) -> ResolvedContainer:
     """Resolve an argument to a container that may be stopped, for commands that need only the ID."""
-    return _resolve_container(argument, []) or ContainerTarget(argument, None)
+    return _resolve_container(argument, []) or ResolvedContainer(argument, None)
 
 
-def find_running_container(argument: str) -> ContainerTarget:
+def find_running_container(argument: str) -> ResolvedContainer:
     """Resolve an argument to a running container; raise `LocalError` if there is none."""
     stopped: list[str] = []
     target = _resolve_container(argument, stopped)
@@ -59,18 +59,18 @@ def _describe_netns(netns: str | None) -> str:
     return f" at {netns}" if netns else ""
 
 
-def lacks_valid_dns_name(target: ContainerTarget) -> bool:
+def lacks_valid_dns_name(target: ResolvedContainer) -> bool:
     """Return whether the target is an `ip netns` namespace with a name that is not a valid DNS label."""
     return target.fqdn is None and target.netns is not None and os.path.dirname(target.netns) in NAMED_NAMESPACES
 
 
-def _resolve_container(argument: str, stopped: list[str]) -> ContainerTarget | None:
+def _resolve_container(argument: str, stopped: list[str]) -> ResolvedContainer | None:
     """Resolve an argument to a container. Append the name of each runtime with a stale socket to `stopped`."""
     if not argument:
         raise LocalError("the name of the container is empty")
     process = argument.removeprefix("pid:")
     if not os.path.exists(argument) and (owner_id := find_container_id(argument, is_local=True)):
-        return _resolve_container(owner_id, stopped) or ContainerTarget(owner_id, None)
+        return _resolve_container(owner_id, stopped) or ResolvedContainer(owner_id, None)
     if "/" in argument:
         return _netns_path_to_target(os.path.normpath(argument))
     if process.isdecimal() and (argument.startswith("pid:") or os.path.exists(f"/proc/{process}")):
@@ -89,13 +89,13 @@ def _resolve_container(argument: str, stopped: list[str]) -> ContainerTarget | N
     return find_container_in_state_files(argument) or _inspect_with_podman(argument)
 
 
-def _netns_path_to_target(path: str) -> ContainerTarget:
+def _netns_path_to_target(path: str) -> ResolvedContainer:
     if match := _PROCESS.fullmatch(path):
-        return ContainerTarget(f"pid:{match[1]}", path)
+        return ResolvedContainer(f"pid:{match[1]}", path)
     directory, _, name = path.rpartition("/")
     if directory in NAMED_NAMESPACES:
-        return ContainerTarget(name, path, name if _HOST_NAME.fullmatch(name) else None)
-    return ContainerTarget(path.strip("/").replace("/", "_"), path)
+        return ResolvedContainer(name, path, name if _HOST_NAME.fullmatch(name) else None)
+    return ResolvedContainer(path.strip("/").replace("/", "_"), path)
 
 
 def _runtime_sockets() -> dict[str, str]:
@@ -109,7 +109,7 @@ def _runtime_sockets() -> dict[str, str]:
     return {path: runtime for path, runtime in sockets.items() if os.path.exists(path)}
 
 
-def _inspect_container(socket_path: str, runtime: str, argument: str) -> ContainerTarget | None:
+def _inspect_container(socket_path: str, runtime: str, argument: str) -> ResolvedContainer | None:
     """Inspect a container through Docker's API; return None if the runtime has no such container."""
     response = _query_runtime(socket_path, runtime, f"container {argument}", argument, "json")
     if response.status == 404:
@@ -165,7 +165,7 @@ def _send_runtime_request(socket_path: str, runtime: str, api_path: str, version
         ) from exc
 
 
-def _inspect_with_podman(argument: str) -> ContainerTarget | None:
+def _inspect_with_podman(argument: str) -> ResolvedContainer | None:
     """Inspect a container with the `podman` command, because Podman usually runs without a socket."""
     if argument.startswith("-") or shutil.which("podman") is None or not os.path.isdir(PODMAN_STATE):
         return None
@@ -183,7 +183,7 @@ def _inspect_with_podman(argument: str) -> ContainerTarget | None:
         raise LocalError(f"`podman container inspect {argument}` failed: {exc!r}") from exc
 
 
-def _inspection_to_target(container: dict[str, dict[str, object]]) -> ContainerTarget:
+def _inspection_to_target(container: dict[str, dict[str, object]]) -> ResolvedContainer:
     owner_id = str(container["Id"])
     config = container["Config"]
     process = container["State"]["Pid"]
@@ -198,4 +198,4 @@ def _inspection_to_target(container: dict[str, dict[str, object]]) -> ContainerT
     else:
         fqdn = None
     netns = f"/proc/{process}/ns/net" if process else None
-    return ContainerTarget(owner_id, netns, fqdn, str(container.get("HostsPath") or "") or None)
+    return ResolvedContainer(owner_id, netns, fqdn, str(container.get("HostsPath") or "") or None)

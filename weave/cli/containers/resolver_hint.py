@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from weave.api.client import Client
-from weave.cli.containers.runtime_files import ContainerTarget
+from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.system.text_files import read_file
 
 HOST_RESOLV_CONF = "/etc/resolv.conf"
@@ -17,7 +17,7 @@ DRIVER_PREFIXES = ("docker:", "podman/")
 """The router intercepts the DNS queries of a container with an attachment in such a network."""
 
 
-def read_name_servers(target: ContainerTarget) -> tuple[str, ...] | None:
+def read_name_servers(target: ResolvedContainer) -> tuple[str, ...] | None:
     """Return the name servers of a container's process; None if it uses the host's file, or the file is unreadable."""
     path = Path(str(target.netns)).parents[1] / "root/etc/resolv.conf"
     try:
@@ -30,7 +30,7 @@ def read_name_servers(target: ContainerTarget) -> tuple[str, ...] | None:
         return None
 
 
-def warn_without_weave_dns(router: Client, target: ContainerTarget) -> None:
+def warn_without_weave_dns(router: Client, target: ResolvedContainer) -> None:
     """Print a warning with the fix if an attached container cannot resolve weave names."""
     servers = read_name_servers(target)
     if servers is None:

@@ -22,7 +22,7 @@ MAX_FILE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class ContainerTarget:
+class ResolvedContainer:
     """The container that a command-line argument refers to."""
 
     owner_id: str
@@ -34,7 +34,7 @@ class ContainerTarget:
     """The host path of the container's /etc/hosts; None for a bare network namespace."""
 
 
-def find_container_in_state_files(argument: str) -> ContainerTarget | None:
+def find_container_in_state_files(argument: str) -> ResolvedContainer | None:
     """Return the container with this name or id, None if no runtime has a file for it."""
     if not argument.replace("-", "").replace("_", "").replace(".", "").isalnum():
         return None
@@ -43,7 +43,7 @@ def find_container_in_state_files(argument: str) -> ContainerTarget | None:
     if len(pids) > 1:
         raise LocalError(f"{argument} is ambiguous: it matches {' and '.join(sorted(pids))}; use the full ID")
     for target, process in pids.items():
-        return ContainerTarget(target, f"/proc/{process}/ns/net")
+        return ResolvedContainer(target, f"/proc/{process}/ns/net")
     return None
 
 

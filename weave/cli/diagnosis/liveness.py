@@ -83,7 +83,7 @@ def check_without_router(why: Finding) -> CheckReport:
     from weave.features.diagnosis.findings.offline import router_down_finding
     from weave.features.diagnosis.findings.verdict import merge_findings
     from weave.features.diagnosis.gather.offline import read_host_state
-    from weave.features.diagnosis.results import CheckResult, check_to_json
+    from weave.features.diagnosis.results import CheckResult, check_result_to_json
 
     host = why.host
     findings = [why]
@@ -92,4 +92,4 @@ def check_without_router(why: Finding) -> CheckReport:
         findings += [router_down_finding(host, facts), *host_findings(status, facts, vxlan_port=6784, is_gateway=False)]
     except WeaveError as exc:
         findings.append(codes.KERNEL_NOT_CHECKED.finding(host, message=str(exc)))
-    return check_to_json(CheckResult(merge_findings(findings), checked_hosts=[], unresponsive_hosts=[host]))
+    return check_result_to_json(CheckResult(merge_findings(findings), checked_hosts=[], unresponsive_hosts=[host]))

@@ -60,7 +60,9 @@ def install(peers: Sequence[str], host: str | None, relay: bool, undo: bool, roo
     if undo:
         _uninstall_service(root)
     elif host is None:
-        _install_service(peers, [*_relay_options(root, options), *options] if relay else options, root, is_relay=relay)
+        _install_service(
+            peers, [*_default_relay_options(root, options), *options] if relay else options, root, is_relay=relay
+        )
     else:
         _join_network(host, peers, options, root)
 
@@ -92,7 +94,7 @@ def uninstall(root: Path) -> None:
     _uninstall_service(root)
 
 
-def _relay_options(root: Path, options: Sequence[str]) -> list[str]:
+def _default_relay_options(root: Path, options: Sequence[str]) -> list[str]:
     """Return the default options of a relay, except those that the command line or the options file sets."""
     from weave.install import files
 
@@ -118,9 +120,9 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     package = files.installed_package()
     validate_peer_arguments(peers)
     if root == Path("/"):
-        files.check_host(package)
+        files.check_service_can_start(package)
     if options:
-        validation.check_service(root, peers, None, options)
+        validation.check_systemd_service_options(root, peers, None, options)
         _refuse_ipam_range_change(options, root)
     click.echo("\n".join(files.install(package, root, peers, router_options=options)))
     is_scripted = bool(os.environ.get("WEAVE_INSTALL_SCRIPT"))
@@ -152,7 +154,7 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
 def _command_name(package: "Package", root: Path) -> str:
     """Return the command that runs weave: `weave` if it is on the PATH, otherwise the program's full path."""
     is_linked = shutil.which("weave") if root == Path("/") else os.path.lexists(root / "usr/local/bin/weave")
-    return "weave" if is_linked else f"{package.programs}/weave"
+    return "weave" if is_linked else f"{package.programs_dir}/weave"
 
 
 def _connect_running_router(peers: Sequence[str]) -> None:
@@ -178,17 +180,17 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
     validation.check_syntax(root, all_peers, None, options)
 
     def check(network: "JoinSettings") -> None:
-        validation.check_service(root, [*all_peers, *network.peers], network, options)
+        validation.check_systemd_service_options(root, [*all_peers, *network.peers], network, options)
 
     if root == Path("/"):
-        files.check_host(package)
-    membership = find_membership(Client() if root == Path("/") else None, files.database(root))
+        files.check_service_can_start(package)
+    membership = find_membership(Client() if root == Path("/") else None, files.state_file_path(root))
     features = {joining.JOINING_PEER: "" if membership is None else membership.local_peer}
     network = joining.fetch_settings(
         host, read_invitation_token(host), features, joining.make_settings_validator(check)
     )
     if membership is not None:
-        membership.require_peer(network.inviter, host)
+        membership.require_same_network(network.inviter, host)
     check(network)
     all_peers += network.peers
     lines = files.install(package, root, all_peers, network, keep_peers=membership is not None, router_options=options)
@@ -242,7 +244,7 @@ def _uninstall_service(root: Path) -> None:
 
     package = files.installed_package()
     reset = files.reset_command(package, root)  # first, because it needs the options, which are removed below
-    for line in files.undo(package, root):
+    for line in files.uninstall_files(package, root):
         click.echo(line)
     if reset is not None:
         click.echo(f"The network devices and state of weave are still on this host; `{reset}` removes them.")

@@ -22,7 +22,7 @@ from weave.cli.policy.manifests import (
     snapshots_before_and_after,
     warn,
 )
-from weave.cli.policy.options import controller_socket, namespace_option
+from weave.cli.policy.options import namespace_option, npc_socket_path
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def apply(
     desired = manifests_to_snapshot(changes)
     if not desired.policies and not desired.cluster_policies:
         raise LocalError(f"there is no policy in {', '.join(map(str, files))}")
-    before = fetch_cluster_snapshot(controller_socket())
+    before = fetch_cluster_snapshot(npc_socket_path())
     contents, access = _prepare_manifests_and_credentials(policy_dir, kubeconfig, data, changes)
     record = read_flow_history(RECORDED)
     for gap in record.gap_warnings:
@@ -138,7 +138,7 @@ def _prepare_manifests_and_credentials(
         serialise_kubernetes_policies,
     )
 
-    report = query_controller(controller_socket(), "status")
+    report = query_controller(npc_socket_path(), "status")
     if report.get("reports"):
         raise LocalError(
             f"cannot check whether the new policies break traffic, because denied connections are "
@@ -171,7 +171,7 @@ def _watch_for_denied_flows(
     from weave.npc.explain.replay import flows_denied_by_change
 
     is_enforced = False
-    while not change.has_ended(POLL_INTERVAL_S):
+    while not change.is_rolled_back(POLL_INTERVAL_S):
         if not is_enforced:
             is_enforced = _is_policy_change_loaded(before, desired)
             if not is_enforced and change.age_s > ENFORCE_S:
@@ -179,7 +179,9 @@ def _watch_for_denied_flows(
                     f"rolled back, because weave-npc did not enforce the policies within {ENFORCE_S:g} s; "
                     "`weave policy status` may show why"
                 )
-        denied_flows = flows_denied_by_change(before, history.flows, _fetch_denied_flows(change.age_s), history.owners)
+        denied_flows = flows_denied_by_change(
+            before, history.flows, _fetch_denied_flows(change.age_s), history.container_by_ip
+        )
         if denied_flows or change.age_s >= watch_s:
             return denied_flows
     return ()
@@ -192,7 +194,7 @@ def _is_policy_change_loaded(before: "ClusterSnapshot", desired: "ClusterSnapsho
     may have normalised the policy.
     """
     try:
-        now = fetch_cluster_snapshot(controller_socket())
+        now = fetch_cluster_snapshot(npc_socket_path())
     except Unreachable:  # the controller is restarting
         return False
     return all(

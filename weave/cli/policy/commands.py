@@ -19,7 +19,7 @@ from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import resolve_joined_cluster_name, resolve_service_backend
 from weave.cli.policy.controller import npc_option, query_controller
 from weave.cli.policy.manifests import load_snapshot_from_files, snapshots_before_and_after, warn
-from weave.cli.policy.options import controller_socket, with_cluster_snapshot
+from weave.cli.policy.options import npc_socket_path, with_cluster_snapshot
 from weave.cli.policy.replay import suggest, try_change
 
 if TYPE_CHECKING:
@@ -82,9 +82,9 @@ def trace(
     kernel = kernel and http_request is None  # the kernel does not see HTTP requests
     loaded = [_query_kernel_verdict(connection) for connection in connections] if kernel else [None]
     if as_json:
-        print_json({**explain.traces_json(policies, connections), "kernel": loaded[0]})
+        print_json({**explain.explain_verdicts_json(policies, connections), "kernel": loaded[0]})
         return
-    lines = [explain.traces_text(policies, connections)]
+    lines = [explain.explain_verdicts_text(policies, connections)]
     for connection, verdict in zip(connections, loaded, strict=False):
         lines += _render_kernel_verdict(verdict, f" ({connection.destination.address})" if len(connections) > 1 else "")
     click.echo("\n".join(lines if detect_terminal() is None else map(reword_for_terminal, lines)))
@@ -209,7 +209,7 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
             if selected is None
             else reachability.port_grid_text(reaches, *selected)
         )
-        limited = allowed_requests.requests_text(requests[family], selected)
+        limited = allowed_requests.format_allowed_requests(requests[family], selected)
         if limited:
             click.echo(f"only these requests\n{limited}")
 
@@ -263,7 +263,7 @@ def status(as_json: bool) -> None:
     """Show the status of the policy controller, and warnings about policies."""
     from weave.cli.policy.status import status_messages
 
-    report = query_controller(controller_socket(), "status")
+    report = query_controller(npc_socket_path(), "status")
     if as_json:
         print_json(report)
         return
@@ -281,7 +281,7 @@ def _query_kernel_verdict(connection: "PodConnection") -> dict[str, object] | No
     if source is None or destination is None:
         return None
     port = {} if connection.protocol is None else {"proto": connection.protocol.value, "port": str(connection.port)}
-    return query_controller(controller_socket(), "kernel", src=str(source), dst=str(destination), **port)
+    return query_controller(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port)
 
 
 def _render_kernel_verdict(loaded: dict[str, object] | None, which: str) -> list[str]:

@@ -45,7 +45,7 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     """Return the pods, namespaces and policies that the running controller has loaded."""
     from weave.npc.endpoints import read_cluster_identity, read_joined_endpoints
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
-    from weave.npc.policy.unknown_labels import UnknownLabelGuard
+    from weave.npc.policy.unknown_labels import UnknownLabelDenyRules
 
     state = query_controller(path, "state")
     manifests = state.get("manifests")
@@ -57,8 +57,10 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
             "version as this CLI"
         )
     return replace(
-        UnknownLabelGuard().apply(build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])),
+        UnknownLabelDenyRules().add_deny_rules(
+            build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
+        ),
         domains={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
-        identity=read_cluster_identity(state),
+        cluster_identity=read_cluster_identity(state),
         joined_endpoints=read_joined_endpoints(state)[1] or (),
     )

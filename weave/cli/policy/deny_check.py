@@ -34,7 +34,7 @@ def verify_deny_assertions(
                 f"nothing was applied: --deny {word} matches no pod, container, host or address; "
                 "`weave flows` lists the names"
             )
-        connection = find_deny_violation(after, applied, ends, history.flows, history.owners, names)
+        connection = find_deny_violation(after, applied, ends, history.flows, history.container_by_ip, names)
         if connection is not None:
             raise LocalError(
                 f"nothing was applied: in spite of --deny {word}, the policies would still allow "
@@ -50,7 +50,7 @@ def _resolve_deny_argument(
     A value that names pods gives one endpoint per pod IP. Any other name, address or subnet gives one endpoint.
     """
     policies = PolicyIndex(cluster)
-    connections = resolve_flows(policies, history.flows, history.owners).connections
+    connections = resolve_flows(policies, history.flows, history.container_by_ip).connections
     pods = {id(pod): pod for pod in select_pods(cluster, connections, argument, namespace)} if argument else {}
     if pods:
         return [ConnectionEndpoint(address, pod) for pod in pods.values() for address in pod.addresses]

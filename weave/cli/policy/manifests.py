@@ -30,7 +30,7 @@ def load_snapshot_from_directory(directory: Path, namespace: str) -> "ClusterSna
     cluster = load_snapshot_from_files([directory], namespace)
     if not any(pod.addresses for pod in cluster.pods.values()):
         cluster = _add_running_containers(cluster)
-    if not cluster.identity.name and _has_cluster_label_selector(cluster):
+    if not cluster.cluster_identity.name and _has_cluster_label_selector(cluster):
         warn(
             "a policy selects other clusters, but this evaluation covers only the local cluster; to include joined "
             "clusters, omit --policy-dir and start the router with --cluster-name"
@@ -95,7 +95,7 @@ def _merge_policy_change(
     """
     import dataclasses
 
-    from weave.npc.policy.cilium import remove_translated_policies, source_object_name
+    from weave.npc.policy.cilium import cilium_object_name, remove_translated_policies
 
     for name, namespace in change.namespaces.items():
         known = cluster.namespaces.get(name)
@@ -109,7 +109,7 @@ def _merge_policy_change(
         endpoint_slices={**change.endpoint_slices, **cluster.endpoint_slices},
     )
     former = remove_translated_policies(
-        cluster, {source_object_name(str(name)) for name in (*change.policies, *change.cluster_policies)}
+        cluster, {cilium_object_name(str(name)) for name in (*change.policies, *change.cluster_policies)}
     )
     kept = (
         change
@@ -215,7 +215,7 @@ def _add_running_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     """
     import dataclasses
 
-    from weave.npc.endpoints import read_cluster_identity, read_endpoints, read_hosts, read_joined_endpoints
+    from weave.npc.endpoints import parse_mesh_hosts, read_cluster_identity, read_endpoints, read_joined_endpoints
     from weave.npc.placement import CompilerInputBuilder, PodSource
 
     response = _fetch_endpoints(is_needed=not cluster.pods)
@@ -224,9 +224,13 @@ def _add_running_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     if not running or not cluster.pods.keys() <= running:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
-    placed = CompilerInputBuilder(PodSource.CONTAINERS).build(cluster, endpoints, read_hosts(response).hosts).cluster
+    placed = (
+        CompilerInputBuilder(PodSource.CONTAINERS).build(cluster, endpoints, parse_mesh_hosts(response).hosts).cluster
+    )
     return dataclasses.replace(
-        placed, identity=read_cluster_identity(response), joined_endpoints=read_joined_endpoints(response)[1] or ()
+        placed,
+        cluster_identity=read_cluster_identity(response),
+        joined_endpoints=read_joined_endpoints(response)[1] or (),
     )
 
 

@@ -35,9 +35,9 @@ def with_cluster_snapshot(function: Callable[..., None]) -> Callable[..., None]:
     @wraps(function)
     def command(*args: object, policy_dir: Path | None, namespace: str, **options: object) -> None:
         if policy_dir is None:
-            require_running(controller_socket(), "give a directory of manifests with --policy-dir")
+            require_running(npc_socket_path(), "give a directory of manifests with --policy-dir")
         cluster = (
-            fetch_cluster_snapshot(controller_socket())
+            fetch_cluster_snapshot(npc_socket_path())
             if policy_dir is None
             else load_snapshot_from_directory(policy_dir, namespace)
         )
@@ -46,7 +46,7 @@ def with_cluster_snapshot(function: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def controller_socket() -> str:
+def npc_socket_path() -> str:
     """Return the path of the policy controller's socket, from the option `--npc-socket` of `weave policy`."""
     path: str = click.get_current_context().meta["npc_socket"]
     return path

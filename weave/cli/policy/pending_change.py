@@ -37,7 +37,7 @@ class PendingPolicyChange:
         """Return the time since the policy change was applied."""
         return time.monotonic() - self._started
 
-    def has_ended(self, wait_s: float) -> bool:
+    def is_rolled_back(self, wait_s: float) -> bool:
         """Wait up to `wait_s` seconds; return whether the router has rolled back the policy change."""
         try:
             self._report = self._reports.get(timeout=wait_s)

@@ -52,7 +52,7 @@ def try_change(
         raise click.UsageError("nothing to test: specify policy files, or a policy to --remove")
     before, after = load_policy_change(cluster, files, remove, namespace, replace=replace)
     record = read_flow_history(since)
-    replayed = replaying.replay_flows(before, after, record.flows, record.owners)
+    replayed = replaying.replay_flows(before, after, record.flows, record.container_by_ip)
     for gap in record.gap_warnings:
         warn(gap)
     opened = newly_allowed_traffic(before, after)
@@ -123,7 +123,7 @@ def suggest(
     denied = expand_services(deny)
     flows = select_flows_to_allow(record.flows, expand_services(allow), denied)
     unwanted = [flow for flow in select_flows_to_allow(record.flows) if matches_either_endpoint(flow, denied)]
-    suggestion = suggested(cluster, flows, record.owners, resolve_selector(word), namespace, unwanted=unwanted)
+    suggestion = suggested(cluster, flows, record.container_by_ip, resolve_selector(word), namespace, unwanted=unwanted)
     for gap in record.gap_warnings:
         warn(gap)
     if suggestion.unresolved_flows:

@@ -104,7 +104,7 @@ def _render_link_mode_reasons(report: Report, screen: Screen, *, only_degraded: 
     hosts: dict[tuple[str, str], list[str]] = {}
     for link in links:
         if not only_degraded or link.get("Codes") or link["Mode"] == MODE_NONE:
-            for clause in _split_link_reason(link):
+            for clause in _split_link_mode_reason(link):
                 hosts.setdefault((link["Mode"], clause), []).append(link["NickName"] or link["Peer"])
     paragraphs: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for (mode, clause), names in hosts.items():
@@ -114,7 +114,7 @@ def _render_link_mode_reasons(report: Report, screen: Screen, *, only_degraded: 
         yield from screen.paragraph(f"{mode} to {scope}: {'; '.join(clauses)}", "  ")
 
 
-def _split_link_reason(link: LinkReport) -> Iterable[str]:
+def _split_link_mode_reason(link: LinkReport) -> Iterable[str]:
     """Split the text that explains a link's mode at its semicolons.
 
     The peer's IP is replaced with "its address", so that the same reason compares equal for different peers.

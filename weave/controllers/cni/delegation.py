@@ -110,7 +110,7 @@ def _parse_plugin_error(plugin: str, completed: CompletedProcess[bytes]) -> CniE
     try:
         error = _parse_plugin_output(plugin, completed.stdout)
         code = error.number("code", 1 << 31) or ErrorCode.DELEGATE
-        return CniError(code, f"{plugin}: {error.text('msg') or 'no reason given'}", error.text("details"))
+        return CniError(code, f"{plugin}: {error.get_string('msg') or 'no reason given'}", error.get_string("details"))
     except CniError:
         output = (completed.stdout or completed.stderr)[:MAX_LOGGED_CHARACTERS].decode(errors="replace").strip()
         return CniError(

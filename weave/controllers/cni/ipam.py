@@ -8,7 +8,7 @@ from weave.cni.reading import invalid_config_error
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultAddress
 from weave.controllers.cni.net import raise_gc_failures, valid_attachments
-from weave.controllers.cni.readiness import CniReadiness
+from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.leases import IpamLease, IpamLeases, read_netns_identity
 from weave.controllers.containers.records import owner_id_of
@@ -19,7 +19,7 @@ class IpamPlugin:
     """Handles the CNI requests for `weave-ipam`."""
 
     def __init__(
-        self, *, host: CniSettings, address_manager: AddressManager, leases: IpamLeases, readiness: CniReadiness
+        self, *, host: CniSettings, address_manager: AddressManager, leases: IpamLeases, readiness: CniAddPreconditions
     ) -> None:
         self._host = host
         self._address_manager = address_manager

@@ -23,7 +23,7 @@ from weave.cni.request import CniCall, CniCommand
 from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultAddress, ResultInterface, ResultRoute
 from weave.controllers.cni.comparison import describe_differences
 from weave.controllers.cni.delegation import delegate
-from weave.controllers.cni.readiness import CniReadiness
+from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
@@ -39,7 +39,7 @@ log = logging.getLogger("weave.cni")
 BITS = 8
 
 
-class NetPlugin:
+class WeaveNetPlugin:
     """Handles the CNI requests for `weave-net`."""
 
     def __init__(
@@ -50,7 +50,7 @@ class NetPlugin:
         address_manager: AddressManager,
         exposure: HostExposure,
         containers: Containers,
-        readiness: CniReadiness,
+        readiness: CniAddPreconditions,
         mount_namespace: Path | None = None,
     ) -> None:
         """Delegated IPAM plugins run in `mount_namespace`, if it is set."""
@@ -65,7 +65,7 @@ class NetPlugin:
     async def add(self, call: CniCall) -> CniResult:
         """Attach the container. On failure, roll back all completed steps, including the delegated IPAM allocation."""
         conf = call.conf
-        plan.check_bridge(conf, self._host)
+        plan.check_bridge_name(conf, self._host)
         _require_netns_exists(call)
         self._readiness.require_policy_enforced(ErrorCode.TRY_AGAIN)
         await self._containers.refuse_if_attached(call.container, call.interface)
@@ -138,7 +138,7 @@ class NetPlugin:
 
     async def status(self, call: CniCall) -> None:
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""
-        plan.check_bridge(call.conf, self._host)
+        plan.check_bridge_name(call.conf, self._host)
         self._readiness.require_policy_enforced(ErrorCode.UNAVAILABLE)
         await self._readiness.check(allocates=call.conf.ipam.is_weave_ipam)
         if not call.conf.ipam.is_weave_ipam:
@@ -206,12 +206,12 @@ class NetPlugin:
     async def _limit_bandwidth(self, call: CniCall) -> None:
         limits = call.conf.bandwidth
         if limits:
-            await self._datapath.shape(
+            await self._datapath.limit_bandwidth(
                 call.container,
                 call.interface,
                 Path(call.netns),
-                to_container=_rate_to_byte_limit(limits.ingress),
-                from_container=_rate_to_byte_limit(limits.egress),
+                to_container=_to_bandwidth_limit(limits.ingress),
+                from_container=_to_bandwidth_limit(limits.egress),
             )
 
     def _build_result(
@@ -222,7 +222,7 @@ class NetPlugin:
         routes: Sequence[ResultRoute],
         delegated: DnsSettings,
     ) -> CniResult:
-        host_end, host_mac = self._datapath.host_end(call.container, call.interface)
+        host_end, host_mac = self._datapath.host_veth_name_and_mac(call.container, call.interface)
         interfaces = (
             ResultInterface(self._host.bridge, self._datapath.bridge_mac, self._datapath.mtu),
             ResultInterface(host_end, host_mac, attachment.mtu),
@@ -286,5 +286,5 @@ def _result_to_address_requests(delegated: CniResult) -> tuple[AddressRequest, .
     return tuple(SpecificAddress(address.interface) for address in delegated.addresses)
 
 
-def _rate_to_byte_limit(rate: RateLimitConf) -> Limit:
-    return Limit(rate.rate // BITS, rate.burst // BITS)
+def _to_bandwidth_limit(rate: RateLimitConf) -> Limit:
+    return Limit(rate.rate_bps // BITS, rate.burst // BITS)

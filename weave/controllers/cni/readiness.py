@@ -11,7 +11,7 @@ PRIME_DEADLINE_S = 2.0
 """The check also starts the initial allocation of an unused range, so a later check succeeds."""
 
 
-class CniReadiness:
+class CniAddPreconditions:
     """Checks the preconditions of CNI ADD."""
 
     def __init__(

@@ -12,11 +12,18 @@ from typing import Protocol
 
 import trio
 
-from weave.api.errors import Conflict, NotReady
+from weave.api.errors import Conflict, RouterNotReady
 from weave.cni import netavark
 from weave.cni.errors import CniError, ErrorCode, error_to_json
 from weave.cni.netconf import NetConf, read_version
-from weave.cni.request import CniCall, CniCommand, RawCniRequest, decode_request, environment_to_call, parse_cni_call
+from weave.cni.request import (
+    CniCall,
+    CniCommand,
+    RawCniRequest,
+    cni_call_from_environment,
+    decode_request,
+    parse_cni_call,
+)
 from weave.cni.result import CniResult, result_to_json
 from weave.cni.versions import NEWEST, OLDEST, VERSIONS
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
@@ -83,7 +90,7 @@ class CniServer:
         if name != netavark.PLUGIN or self.handle_netavark is None:
             return await self._run_operation(name, parse_cni_call(request))
         if request.environment.get("CNI_COMMAND") == CniCommand.ADD.value:
-            call = environment_to_call(request, NetConf("", ""))
+            call = cni_call_from_environment(request, NetConf("", ""))
             self.drop_spooled_del(name, call.container, call.interface)
         return await self.handle_netavark(request)
 
@@ -135,7 +142,7 @@ def to_cni_error(error: Exception) -> CniError:
             f"the request took longer than {DEADLINE_S:g} s; `weave status` shows what the router waits for",
         )
     for kind, code in (
-        (NotReady, ErrorCode.TRY_AGAIN),
+        (RouterNotReady, ErrorCode.TRY_AGAIN),
         (Conflict, ErrorCode.REFUSED),
         (LocalError, ErrorCode.INVALID_CONFIG),
         (EnvironmentFailure, ErrorCode.IO_FAILURE),

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.cni.request import MAX_CONTAINER_CHARACTERS, CniCommand, decode_request
 from weave.controllers.cni.server import CniServer
 from weave.errors import LocalError
@@ -49,7 +49,7 @@ def remove_spool(directory: Path) -> None:
     shutil.rmtree(directory / DIRECTORY, ignore_errors=True)
 
 
-class DelSpool:
+class CniDelSpool:
     """Replays the CNI DEL requests that were queued in a directory while the router was down."""
 
     def __init__(self, directory: Path) -> None:
@@ -79,7 +79,7 @@ class DelSpool:
         task_status.started()
         try:
             while True:
-                await sleep_aligned(INTERVAL_S)
+                await sleep_aligned_to_second(INTERVAL_S)
                 await self.replay_requests(server)
                 self._touch_heartbeat()
         finally:

@@ -13,7 +13,7 @@ import trio
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
-from weave.api.errors import Conflict, FeatureOff, NotFound
+from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook, QueryHook
@@ -63,9 +63,9 @@ class AddressManager:
 
     @property
     def ipam(self) -> Allocators:
-        """Return the allocator; raise `FeatureOff` if IPAM is disabled on this router."""
+        """Return the allocator; raise `FeatureDisabled` if IPAM is disabled on this router."""
         if self._ipam is None:
-            raise FeatureOff(
+            raise FeatureDisabled(
                 "IPAM is disabled on this router (--ipalloc-range none); specify an address, such as 10.32.0.5/12"
             )
         return self._ipam
@@ -100,7 +100,7 @@ class AddressManager:
                 self._refuse_unusable_address(owner_id, interface)
                 if self._ipam is None:
                     return Reservation(interface, partial(_return_reserved_address, interface), lambda: None)
-                reservation = self._ipam.reserve_one(owner_id, interface)
+                reservation = self._ipam.reserve_specific_ip(owner_id, interface)
                 return replace(reservation, settled=partial(_wait_for_reservation, reservation))
 
     async def cancel_reservation(self, owner_id: str, reservation: Reservation, known: Collection[IPInterface]) -> None:

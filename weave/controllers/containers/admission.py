@@ -22,7 +22,7 @@ POLL_INTERVAL_S = 0.005
 """One poll takes two netlink messages, about ten microseconds."""
 
 
-class PolicyGate:
+class PolicyReadinessGate:
     """Reads from the kernel which addresses the policy controller has programmed."""
 
     def __init__(self, datapath: Datapath) -> None:

@@ -77,7 +77,7 @@ class EndpointTable:
         """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
         return self._chosen.get(mac)
 
-    def overlaps(self, endpoint: Endpoint) -> bool:
+    def has_mac_or_ip_conflict(self, endpoint: Endpoint) -> bool:
         """Return whether a remote endpoint in the table has the same MAC as `endpoint`, or one of its IPs."""
         return endpoint.mac in self._chosen or any(self.by_address(address.ip) for address in endpoint.addresses)
 

@@ -76,7 +76,7 @@ class HostExposure:
         """The outbound gateways. If such an IP is also exposed, the settings of `weave expose` apply."""
         self.on_addresses = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
-        address_manager.on_bridge_addresses.subscribe(self.announce)
+        address_manager.on_bridge_addresses.subscribe(self.publish_bridge_addresses)
 
     @property
     def is_exposed(self) -> bool:
@@ -132,7 +132,7 @@ class HostExposure:
             ]
         await self._datapath.restore_exposed_addresses([*desired, *self._unrecorded], masqueraded, self._exposed)
         self._address_manager.adopt_bridge_address(self._choose_primary_address())
-        self.announce()
+        self.publish_bridge_addresses()
 
     async def claim_orphaned_addresses(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Claim in IPAM the bridge IPs that are missing from the state file. Remove IPs that another host uses.
@@ -162,7 +162,7 @@ class HostExposure:
                     await self._address_manager.release(EXPOSE_OWNER_ID, address.ip)
             except EnvironmentFailure as exc:
                 log.warning("cannot remove an address from the bridge", extra=fields(address=address, reason=exc))
-            self.announce()
+            self.publish_bridge_addresses()
 
     def _choose_primary_address(self) -> IPInterface | None:
         """Choose the bridge's primary IP among the host's overlay IPs, preferring one not added by `weave expose`."""
@@ -182,7 +182,7 @@ class HostExposure:
         self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
     ) -> list[IPInterface]:
         async with rollback_on_error() as undo:
-            undo.callback(self.announce)
+            undo.callback(self.publish_bridge_addresses)
             held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
             refuse_prefix_length_mismatch(requests, {*held, *self._exposed})
             addresses = [await self._reserve_address(request, held, undo) for request in requests]
@@ -204,17 +204,17 @@ class HostExposure:
                 undo.push_async_callback(self._remove_names, names)
                 await self._store.commit(names)
                 self._name_registrar.publish(names)
-            self.announce()
+            self.publish_bridge_addresses()
         return addresses
 
     async def _reserve_address(
         self, request: AddressRequest, allocated: frozenset[IPInterface], undo: AsyncExitStack
     ) -> IPInterface:
         reservation = self._address_manager.reserve(EXPOSE_OWNER_ID, request)
-        undo.push_async_callback(self._release_unused, reservation, allocated)
+        undo.push_async_callback(self._release_unused_reservation, reservation, allocated)
         return await reservation.settled()
 
-    async def _release_unused(self, reservation: Reservation, allocated: frozenset[IPInterface]) -> None:
+    async def _release_unused_reservation(self, reservation: Reservation, allocated: frozenset[IPInterface]) -> None:
         """Release an IP reserved by a failed request, unless the bridge now uses that IP as its primary address."""
         bridge = self._address_manager.bridge
         await self._address_manager.cancel_reservation(
@@ -278,7 +278,7 @@ class HostExposure:
             address = next((address for address in self._outbound if address.network == subnet), None)
             if address is not None:
                 return address
-            undo.callback(self.announce)
+            undo.callback(self.publish_bridge_addresses)
             held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
             address = self._find_exposed_address(subnet) or await self._reserve_address(AnyInSubnet(subnet), held, undo)
             self._endpoint_publisher.validate(
@@ -288,7 +288,7 @@ class HostExposure:
                 undo.push_async_callback(self._roll_back_address, address, None, held)
                 await self._datapath.expose(address, masquerade=True)
             await self._store_outbound_gateway(address)
-            self.announce()
+            self.publish_bridge_addresses()
             return address
 
     async def sync_outbound_gateways(self, used_subnets: Callable[[], Collection[IPNetwork]]) -> None:
@@ -314,7 +314,7 @@ class HostExposure:
             await self._withdraw_address(address, keeps_on_bridge=address == self._address_manager.bridge)
         await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
         self._outbound.discard(address)
-        self.announce()
+        self.publish_bridge_addresses()
 
     async def _withdraw_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:
         """Stop routing an IP's subnet. Unless `keeps_on_bridge`, also remove the IP from the bridge and release it."""
@@ -335,7 +335,7 @@ class HostExposure:
             try:
                 return await self._hide(requests)
             finally:
-                self.announce()
+                self.publish_bridge_addresses()
 
     async def _hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         kept = self._address_manager.bridge
@@ -371,7 +371,7 @@ class HostExposure:
             peer=None,
         )
 
-    def announce(self) -> None:
+    def publish_bridge_addresses(self) -> None:
         """Announce the addresses of the bridge to the other peers and to the DNS server."""
         addresses = tuple(self._datapath.bridge_addresses())
         if addresses:

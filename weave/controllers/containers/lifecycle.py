@@ -23,7 +23,7 @@ from weave.controllers.containers.addresses import (
     matches_address_request,
     refuse_prefix_length_mismatch,
 )
-from weave.controllers.containers.admission import PolicyGate
+from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.lost import DeletedInterfaceTracker
 from weave.controllers.containers.names import NameRegistrar
@@ -65,7 +65,7 @@ class Containers:
         address_manager: AddressManager,
         name_registrar: NameRegistrar,
         endpoint_publisher: EndpointPublisher,
-        admission: PolicyGate,
+        admission: PolicyReadinessGate,
         remote_endpoints: RemoteConflictChecker,
         copies: ChecksummedFileStore,
         is_restored: bool,
@@ -371,7 +371,7 @@ class Containers:
                 await self._records.delete(held)
                 self._attached.pop((container, interface), None)
 
-    async def forget_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
+    async def remove_stored_dns_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove DNS names from the attachment records, so that the names are not registered again.
 
         The arguments select the names to remove. An argument of None matches any value.

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
-from weave.api.errors import FeatureOff
+from weave.api.errors import FeatureDisabled
 from weave.controllers.component import Component
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.dns import RecordStore
@@ -55,9 +55,9 @@ class NameRegistrar:
 
     @property
     def record_store(self) -> RecordStore:
-        """Return the DNS record store; raise `FeatureOff` if this router runs without DNS."""
+        """Return the DNS record store; raise `FeatureDisabled` if this router runs without DNS."""
         if self._record_store is None:
-            raise FeatureOff("this router runs without DNS (--no-dns)")
+            raise FeatureDisabled("this router runs without DNS (--no-dns)")
         return self._record_store
 
     @property

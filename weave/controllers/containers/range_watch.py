@@ -39,7 +39,7 @@ class RouteOverlapMonitor:
         warnings = [
             overlap_warning(route, range_)
             for range_ in self._ranges
-            for route in self._datapath.routes_into(range_)
+            for route in self._datapath.overlapping_routes(range_)
             if diverts_container_traffic(route, range_, held)
         ]
         for text in warnings:

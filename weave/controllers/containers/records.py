@@ -111,7 +111,7 @@ class AttachmentRecords:
     async def sync_tmpfs_copies(self, running: Collection[Key]) -> None:
         """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
         rows = {key: _attachment_to_row(attachment) for key, attachment in self.attached.items()}
-        self._copies.retain(rows[key].key for key in running)
+        self._copies.retain_only(rows[key].key for key in running)
         for key in running:
             self._copies.write(rows[key].key, rows[key].value)
         stored = await self._store.read(TABLE)

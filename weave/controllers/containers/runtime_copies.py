@@ -60,7 +60,7 @@ class ChecksummedFileStore:
         """Delete a copy, if it exists; raise `EnvironmentFailure` if an outdated copy stays."""
         _unlink(self._file_for_key(key))
 
-    def retain(self, keys: Iterable[bytes]) -> None:
+    def retain_only(self, keys: Iterable[bytes]) -> None:
         """Delete the copies of all other keys."""
         for path in set(self.directory.glob("*")).difference(map(self._file_for_key, keys)):
             _unlink(path)

@@ -53,7 +53,7 @@ class AdoptedFdbEntries:
         for destination in [destination for destination in self._entries if self._expires_at[destination] <= now]:
             del self._entries[destination]
 
-    def drop(self, destinations: Iterable[Destination | None]) -> None:
+    def remove_destinations(self, destinations: Iterable[Destination | None]) -> None:
         """Drop the previous router process's forwarding entries for these destinations."""
         for destination in destinations:
             if destination is not None:
@@ -64,7 +64,9 @@ class AdoptedFdbEntries:
 
         An entry may point to a link's peer, underlay address or VTEP.
         """
-        self.drop(self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)})
+        self.remove_destinations(
+            self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)}
+        )
 
     def drop_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
         """Drop the entries of each host that has no IP in these ranges.

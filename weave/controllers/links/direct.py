@@ -37,7 +37,7 @@ def evaluate_direct_peer(
     if link.mode != MODE_VXLAN or link.vtep is None:
         return (
             "that needs plain VXLAN"
-            if LinkCode.VXLAN_FAILED in link.codes
+            if LinkCode.VXLAN_FAILED in link.reason_codes
             else ("direct packets are not encrypted, and this link is; name the LAN in --trusted-subnets too")
         )
     if not isinstance(offered, Mapping):
@@ -57,7 +57,9 @@ def annotate_direct_routing(link: LinkDecision, state: str | None) -> LinkDecisi
         return link
     if not state:
         return replace(link, mode=MODE_DIRECT, reason="both hosts have this LAN in --direct-subnets")
-    return replace(link, reason=f"{link.reason}; {NOT_DIRECT}: {state}", codes=(*link.codes, LinkCode.NOT_DIRECT))
+    return replace(
+        link, reason=f"{link.reason}; {NOT_DIRECT}: {state}", reason_codes=(*link.reason_codes, LinkCode.NOT_DIRECT)
+    )
 
 
 class DirectRoutingController:
@@ -75,9 +77,9 @@ class DirectRoutingController:
         return Component(
             name="direct links",
             tasks=(self.links.run,),
-            leave=self.links.leave,
+            on_graceful_shutdown=self.links.leave,
             capabilities={DIRECT: encode_subnets(self._subnets, self._ranges)},
-            warnings=codes.DIRECT_ROUTING_FAILED.make_warnings_callback(lambda: [self.links.failure]),
+            warnings=codes.DIRECT_ROUTING_FAILED.make_warnings_callback(lambda: [self.links.host_wide_error]),
         )
 
     def choose_direct_peers(
@@ -99,7 +101,7 @@ class DirectRoutingController:
 
     def annotate_direct_routing(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Return the links for the status report, each with the state of its direct (unencapsulated) path."""
-        states = {**self._refused, **self.links.states()}
+        states = {**self._refused, **self.links.inactive_reasons()}
         return [annotate_direct_routing(link, states.get(link.peer)) for link in links]
 
 

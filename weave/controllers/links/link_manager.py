@@ -172,7 +172,7 @@ class LinkManager:
         """Return the links to peers, for the status report."""
         return self.links if self.direct is None else self.direct.annotate_direct_routing(self.links)
 
-    def peers_with_new_links(self) -> frozenset[PeerName]:
+    def peers_with_recent_mode_change(self) -> frozenset[PeerName]:
         """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
         now = trio.current_time()
         return frozenset(peer for peer, (_, since) in self._mode_since.items() if now < since + STARTING_S)
@@ -240,7 +240,7 @@ class LinkManager:
         self._decide_links()
         self._adopted.drop_entries_without_link(self.links)
         if self._secure is not None:
-            await self._secure.remove_unknown()
+            await self._secure.remove_leftover_tunnels()
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
@@ -294,12 +294,12 @@ class LinkManager:
         remotes = self._adopted.remotes(named)
         endpoints = self._add_joined_cluster_endpoints(self.endpoints())
         if self._adopted:
-            endpoints = (*endpoints, *self._adopted.endpoints(named, self._is_announced))
+            endpoints = (*endpoints, *self._adopted.endpoints(named, self._is_mac_or_ip_announced))
         try:
             accepted = await self._update_vxlan_source_filter(remotes) | frozenset(self._degraded.values())
             await self._update_mtu()
             await self._datapath.set_receivers(
-                self._multicast.receivers(
+                self._multicast.receivers_by_group(
                     [remote.peer for remote in remotes if remote.vtep is not None], self._mesh.peers()
                 )
             )
@@ -322,12 +322,14 @@ class LinkManager:
     def _add_joined_cluster_endpoints(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
         self.joined_table.set_reachable_peers(self._mesh.reachable())
-        joined = [endpoint for endpoint in self.joined_table.endpoints() if not self.table.overlaps(endpoint)]
+        joined = [
+            endpoint for endpoint in self.joined_table.endpoints() if not self.table.has_mac_or_ip_conflict(endpoint)
+        ]
         return (*endpoints, *joined) if joined else endpoints
 
-    def _is_announced(self, endpoint: Endpoint) -> bool:
+    def _is_mac_or_ip_announced(self, endpoint: Endpoint) -> bool:
         """Return whether any peer announces the MAC or an address of an endpoint."""
-        return self.table.overlaps(endpoint) or self.joined_table.overlaps(endpoint)
+        return self.table.has_mac_or_ip_conflict(endpoint) or self.joined_table.has_mac_or_ip_conflict(endpoint)
 
     async def _update_mtu(self) -> None:
         """Set the overlay network's MTU to the largest value that every reachable host supports."""
@@ -344,16 +346,16 @@ class LinkManager:
             )
             await self._datapath.set_mtu(mtu)
             if self._secure is not None:
-                self._secure.resize(mtu)
+                self._secure.set_segment_mtu(mtu)
 
     async def _update_vxlan_source_filter(self, remotes: Sequence[Remote]) -> frozenset[IPAddress]:
         """Update the nftables filter for tunnel traffic; return the source IPs accepted for encrypted VXLAN."""
         if self._secure is None:
             return frozenset()
-        tunnels = {link.vtep for link in self.links if link.mode != MODE_VXLAN} | self._secure.adopted()
+        tunnels = {link.vtep for link in self.links if link.mode != MODE_VXLAN} | self._secure.adopted_vteps()
         plain = [remote.vtep for remote in remotes if remote.vtep is not None and remote.vtep not in tunnels]
         await self._secure.reconcile([*plain, *self._degraded.values()])
-        return self._secure.accepted()
+        return self._secure.accepted_vxlan_sources()
 
     def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
@@ -416,7 +418,7 @@ class LinkManager:
 
     def accept_standby_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
-        self._standby.record_request(client, trio.current_time())
+        self._standby.record_session_request(client, trio.current_time())
         self._reconciler.trigger()
 
     def _prune_adopted_entries(self) -> None:
@@ -425,14 +427,16 @@ class LinkManager:
         if not self._adopted:
             self._proofs.drop_pre_restart_entries()
         if self._secure is None:
-            self._adopted.drop(vtep for vtep in self._adopted.vteps() if is_in_subnets(vtep, (INNER_NETWORK,)))
+            self._adopted.remove_destinations(
+                vtep for vtep in self._adopted.vteps() if is_in_subnets(vtep, (INNER_NETWORK,))
+            )
         for link in self.links:
-            self._adopted.drop({link.address, inner_address(link.peer)} - {link.vtep})
-        self._adopted.drop(link.peer for link in self.links if link.mode != MODE_SLEEVE)
+            self._adopted.remove_destinations({link.address, inner_address(link.peer)} - {link.vtep})
+        self._adopted.remove_destinations(link.peer for link in self.links if link.mode != MODE_SLEEVE)
         if self._settings.passwords:
             trusted = self._settings.trusted_subnets
-            sealed = frozenset() if self._secure is None else self._secure.adopted()
-            self._adopted.drop(
+            sealed = frozenset() if self._secure is None else self._secure.adopted_vteps()
+            self._adopted.remove_destinations(
                 vtep for vtep in self._adopted.vteps() if vtep not in sealed and not is_in_subnets(vtep, trusted)
             )
 

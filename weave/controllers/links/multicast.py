@@ -90,7 +90,7 @@ class GroupMembershipTable:
         self._reporting_since = {peer: self._reporting_since.get(peer, now) for peer in peers}
         self._members = {peer: keys for peer, keys in self._members.items() if keys}
 
-    def receivers(self, remotes: Collection[PeerName], now: float) -> Receivers:
+    def receivers_by_group(self, remotes: Collection[PeerName], now: float) -> Receivers:
         """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
         reporting = {peer for peer in peers if self._reporting_since.get(peer, now) + SETTLE_S <= now}
@@ -146,13 +146,13 @@ class MulticastController:
             self.refused += not self.groups.set_membership(change.owner, change.key, is_member=change.value is not None)
         self.on_changed()
 
-    def receivers(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
+    def receivers_by_group(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
         """Map multicast groups to the peers that must receive their traffic. Omit groups that are flooded."""
         now = trio.current_time()
         self.groups.set_multicast_aware_peers(
             [peer.name for peer in peers if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now
         )
-        return self.groups.receivers(remotes, now)
+        return self.groups.receivers_by_group(remotes, now)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish local multicast memberships until cancelled. On shutdown, flood every group to all hosts again."""

@@ -30,7 +30,7 @@ class StandbyRelaySessions:
         self._requested: frozenset[PeerName] = frozenset()
         self._repeat_at = inf
 
-    def record_request(self, client: PeerName, now: float) -> None:
+    def record_session_request(self, client: PeerName, now: float) -> None:
         """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
         self._clients[client] = now + REQUEST_TTL_S
 

@@ -64,7 +64,7 @@ class LinkDecision:
     reason: str
     vtep: IPAddress | None = None
     """The destination address of VXLAN; None if VXLAN is not used."""
-    codes: tuple[LinkCode, ...] = ()
+    reason_codes: tuple[LinkCode, ...] = ()
     """The conditions that `reason` describes."""
 
 
@@ -108,7 +108,7 @@ def degrade_to_sleeve(decision: LinkDecision, reason: str) -> LinkDecision:
         LARGE_DROPPED: (LinkCode.LARGE_PROBES_LOST,),
     }
     codes = (LinkCode.VXLAN_FAILED, *causes.get(reason, ()))
-    return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}", codes=codes)
+    return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}", reason_codes=codes)
 
 
 def wants_encrypted_tunnel(

@@ -29,6 +29,6 @@ async def _remove_stale_dns_addresses(settings: Settings) -> None:
         remove_from_bridge(settings.bridge, former)
     if not configured:
         await remove([DNS])
-    copies.retain(configured)
+    copies.retain_only(configured)
     for text in configured:
         copies.write(text, text)

@@ -22,7 +22,7 @@ from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
@@ -88,7 +88,7 @@ class DnsServerController:
         mesh: MeshService,
         local_peer: PeerName,
         endpoints: Callable[[], Iterable[Endpoint]],
-        synced: InitialSync,
+        synced: InitialGossipSync,
     ) -> None:
         """`endpoints` returns the endpoints of all reachable hosts."""
         self.server = DnsServer(

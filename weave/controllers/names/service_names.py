@@ -9,10 +9,10 @@ from contextlib import suppress
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.api.errors import FeatureOff
+from weave.api.errors import FeatureDisabled
 from weave.controllers.component import Component
 from weave.dns import RecordStore
-from weave.dns.cluster.services import BadService, ClusterService, read_changes, read_service
+from weave.dns.cluster.services import ClusterService, InvalidServiceJson, parse_service_changes, read_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.errors import LocalError
 from weave.logs import fields
@@ -47,17 +47,17 @@ class KubernetesDnsController:
                 await self._store.commit([Delete(TABLE, key) for key in sorted(rows)])
             return
         for key, document in sorted(rows.items()):
-            with suppress(BadService, ValueError):  # written by another version; the agent sends it again
+            with suppress(InvalidServiceJson, ValueError):  # written by another version; the agent sends it again
                 self._apply_service(key.decode(), read_service(json.loads(document)), document)
         self._notify_record_store()
 
     async def update(self, data: bytes) -> None:
         """Apply a service update from the Kubernetes agent; persist only the changed services."""
         if self._zone is None:
-            raise FeatureOff("this router does not answer for the cluster's domain (--dns-cluster-domain)")
+            raise FeatureDisabled("this router does not answer for the cluster's domain (--dns-cluster-domain)")
         try:
-            message = read_changes(data)
-        except BadService as exc:
+            message = parse_service_changes(data)
+        except InvalidServiceJson as exc:
             raise LocalError(str(exc)) from exc
         if message.begins_resync:
             self._missing = set(self._stored)

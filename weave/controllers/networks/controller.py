@@ -12,10 +12,10 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.dns_standby import DnsStandby
 from weave.controllers.networks.dns_views import DnsViews
 from weave.controllers.networks.isolation import NetworkIsolation
-from weave.controllers.networks.previous_addresses import PreviousAddresses
+from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 
 
 class Networks:
@@ -33,13 +33,13 @@ class Networks:
         ranges: tuple[IPNetwork, ...],
         used_addresses: Callable[[], Collection[IPInterface]],
         dns_standby: DnsStandby,
-        synced: InitialSync,
+        synced: InitialGossipSync,
     ) -> None:
         """`used_addresses` returns the addresses that are in use on any host."""
         self.registry = registry
         self.isolation = isolation
         self.subnets = SubnetAllocator(registry, address_manager, ranges, used_addresses)
-        self.previous_addresses = PreviousAddresses(store, address_manager, registry, self.subnets)
+        self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnets)
         self.dns_views = DnsViews(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
         self._unhealthy: dict[str, frozenset[str]] = {}
@@ -56,7 +56,7 @@ class Networks:
             name="networks",
             recover=self.previous_addresses.recover,
             tasks=(self.dns_views.run,),
-            leave=self.dns_views.hand_over,
+            on_graceful_shutdown=self.dns_views.hand_over,
             warnings=self.subnets.list_conflicts,
             containers_changed=self._handle_containers_changed,
         )
@@ -71,7 +71,7 @@ class Networks:
         self._publish_unhealthy_ips()
 
     def _handle_containers_changed(self) -> None:
-        self.dns_views.invalidate_networks()
+        self.dns_views.invalidate_container_networks()
         self._publish_unhealthy_ips()
 
     def _publish_unhealthy_ips(self) -> None:

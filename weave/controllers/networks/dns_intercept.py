@@ -20,8 +20,8 @@ from weave.controllers.networks.dns_ruleset import (
     QUEUE,
     STANDBY_QUEUE,
     build_reply_packet,
+    dns_intercept_transaction,
     extract_query,
-    intercept_transaction,
     is_unroutable,
 )
 from weave.dns.message import BadQuery, NotAQuery, parse_query
@@ -34,7 +34,7 @@ from weave.netlink.codec import encode_message, read_error, split_datagram
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NLMSG_ERROR
 from weave.netlink.messages import set_up
-from weave.netlink.packet_queue import accept_packet, bind, queued_packets, replace_packet
+from weave.netlink.packet_queue import accept_packet, bind_queue, queued_packets, replace_packet
 
 COPIED_BYTES = 2048
 """The copy range of the queue, which exceeds the size of any DNS query."""
@@ -135,7 +135,7 @@ def _build_servfail(query: bytes) -> bytes | None:
 
 
 def _load_rules(version: int, name_server: IPAddress | None, queue: int, *, is_handover: bool) -> None:
-    transaction = partial(intercept_transaction, version, name_server, queue=queue, is_handover=is_handover)
+    transaction = partial(dns_intercept_transaction, version, name_server, queue=queue, is_handover=is_handover)
     with Netlink(NETLINK_NETFILTER) as rules:
         try:
             rules.transact(transaction(by_iptables=False), PURPOSE)
@@ -145,7 +145,7 @@ def _load_rules(version: int, name_server: IPAddress | None, queue: int, *, is_h
             rules.transact(transaction(by_iptables=True), PURPOSE)
 
 
-def _route_unroutable_queries(version: int) -> None:
+def _add_dns_fallback_route(version: int) -> None:
     """Route DNS queries to `lo` if no other route matches, because a packet without a route never reaches nftables.
 
     A container in internal networks has no route to its name server. If the router does not know the name, the query
@@ -170,7 +170,7 @@ def _redirect_queries(name_server: IPAddress | None, queue: int, *, is_handover:
     else:
         for version in (4, 6) if sysctl.has_ipv6() else (4,):
             _load_rules(version, None, queue, is_handover=is_handover)
-            _route_unroutable_queries(version)
+            _add_dns_fallback_route(version)
 
 
 def _bind_queue(queue: int) -> socket.socket:
@@ -181,7 +181,7 @@ def _bind_queue(queue: int) -> socket.socket:
         opened.send(
             b"".join(
                 encode_message(message, number)
-                for number, message in enumerate(bind(queue, COPIED_BYTES, MAX_QUEUED), 1)
+                for number, message in enumerate(bind_queue(queue, COPIED_BYTES, MAX_QUEUED), 1)
             )
         )
         with suppress(BlockingIOError):  # the kernel replies at once, and only with an error

@@ -63,7 +63,7 @@ _SIGNED = Struct(">i")
 _PORT = Struct(">H")
 
 
-def intercept_transaction(
+def dns_intercept_transaction(
     version: int, name_server: IPAddress | None, *, by_iptables: bool, queue: int = QUEUE, is_handover: bool = False
 ) -> Sequence[Message]:
     """Return the nftables transaction that sends DNS queries to the NFQUEUE, replacing an earlier router's rules.
@@ -112,14 +112,14 @@ def _match_dns(name_server: IPAddress | None, address_offset: int, port_offset: 
     """Return nftables expressions that match UDP packets from or to a name server, depending on the header offsets."""
     expressions = [
         _pack_expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
-        _compare_equal(bytes([_UDP])),
+        _cmp_eq_expression(bytes([_UDP])),
         _load_payload(_TRANSPORT_HEADER, port_offset, 2),
-        _compare_equal(_PORT.pack(DNS_PORT)),
+        _cmp_eq_expression(_PORT.pack(DNS_PORT)),
     ]
     if name_server is not None:
         expressions += [
             _load_payload(_NETWORK_HEADER, address_offset, len(name_server.packed)),
-            _compare_equal(name_server.packed),
+            _cmp_eq_expression(name_server.packed),
         ]
     return expressions
 
@@ -131,7 +131,7 @@ def _load_payload(base: int, offset: int, length: int) -> bytes:
     )
 
 
-def _compare_equal(value: bytes) -> bytes:
+def _cmp_eq_expression(value: bytes) -> bytes:
     return _pack_expression(
         "cmp", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(0)), nested(3, attribute(1, value))
     )

@@ -156,4 +156,4 @@ def _run_standby() -> None:
 
 
 if __name__ == "__main__":
-    process.run("weave DNS standby", _run_standby)
+    process.run_and_exit("weave DNS standby", _run_standby)

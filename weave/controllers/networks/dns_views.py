@@ -22,7 +22,7 @@ from weave.controllers.networks.dns_intercept import open_queue, serve_queries
 from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import DnsStandby, StandbyClient
 from weave.controllers.networks.registry import NetworkRegistry
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.dns.container_view import ContainerDnsView
 from weave.errors import LocalError, WeaveError
 from weave.logs import fields
@@ -55,7 +55,7 @@ class DnsViews:
         registry: NetworkRegistry,
         endpoint_publisher: EndpointPublisher,
         standby: DnsStandby,
-        synced: InitialSync,
+        synced: InitialGossipSync,
     ) -> None:
         self._name_registrar = name_registrar
         self._registry = registry
@@ -66,7 +66,7 @@ class DnsViews:
         self._namespaces: dict[tuple[int, int], _InterceptedNamespace] = {}
         self._nursery: trio.Nursery | None = None
         self._start_lock = trio.Lock()
-        registry.on_changed.subscribe(self.invalidate_networks)
+        registry.on_changed.subscribe(self.invalidate_container_networks)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Answer queries until cancelled."""
@@ -99,7 +99,7 @@ class DnsViews:
     def _describe_client(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> StandbyClient:
         descriptor = os.dup(namespace.descriptor)  # the container may be detached during the handover
         descriptors.callback(os.close, descriptor)
-        return StandbyClient(descriptor, namespace.name_server, self._find_networks(namespace))
+        return StandbyClient(descriptor, namespace.name_server, self._find_container_networks(namespace))
 
     def names_to_fqdns(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the FQDNs in weave's domain for a container's names, omitting names that are not valid in DNS."""
@@ -141,7 +141,7 @@ class DnsViews:
                 namespace.cancel_scope.cancel()
                 del self._namespaces[key]
 
-    def invalidate_networks(self) -> None:
+    def invalidate_container_networks(self) -> None:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
         for namespace in self._namespaces.values():
             namespace.networks = None
@@ -198,11 +198,11 @@ class DnsViews:
         view = ContainerDnsView(self._name_registrar.record_store)
         with queue, namespace.cancel_scope:
             try:
-                await serve_queries(queue, lambda query: view.reply(query, self._find_networks(namespace)))
+                await serve_queries(queue, lambda query: view.reply(query, self._find_container_networks(namespace)))
             except WeaveError as exc:
                 _log_failure(", ".join(sorted(namespace.macs)), exc)
 
-    def _find_networks(self, namespace: _InterceptedNamespace) -> frozenset[str]:
+    def _find_container_networks(self, namespace: _InterceptedNamespace) -> frozenset[str]:
         """Return the networks of all of a container's interfaces, including those from `weave attach`."""
         if namespace.networks is None:
             endpoints = self._endpoint_publisher.local_endpoints()

@@ -30,7 +30,7 @@ from weave.controllers.networks.registry import NetworkRegistry
 from weave.net.host import inspection
 from weave.net.naming import host_interface
 from weave.netlink.connection import Netlink
-from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, is_quotable
+from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, is_quotable_ifname
 from weave.nft.managed import ManagedTable
 from weave.nft.table import Table
 
@@ -151,4 +151,4 @@ def _has_docker() -> bool:
 
 def _list_uplink_bridges() -> frozenset[str]:
     with Netlink() as netlink:
-        return frozenset(filter(is_quotable, inspection.uplink_bridges(netlink)))
+        return frozenset(filter(is_quotable_ifname, inspection.uplink_bridges(netlink)))

@@ -76,12 +76,16 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
         for subnet in isolated
     ]
     return [
-        Table(BRIDGED_ISOLATION, [], [*chains, base_chain(BRIDGED_ISOLATION, "forward", _bridged_rules(ports_of))]),
+        Table(
+            BRIDGED_ISOLATION,
+            [],
+            [*chains, base_chain(BRIDGED_ISOLATION, "forward", _bridge_isolation_rules(ports_of))],
+        ),
         routed,
     ]
 
 
-def _bridged_rules(ports_of: Ports) -> Iterator[str]:
+def _bridge_isolation_rules(ports_of: Ports) -> Iterator[str]:
     """Yield the network isolation rules for frames that the bridge forwards."""
     yield rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
     for version, family in IP.items():

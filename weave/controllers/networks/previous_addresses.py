@@ -29,7 +29,7 @@ CLAIM_TIMEOUT_S = 2.0
 AddressesByName = dict[str, tuple[IPAddress, ...]]
 
 
-class PreviousAddresses:
+class PreviousAddressStore:
     """Stores the previous IPs of this host's containers, and sets IPAM's excluded IPs and subnets."""
 
     def __init__(

@@ -99,7 +99,7 @@ class NetworkRegistry:
         )
 
     @property
-    def refused(self) -> int:
+    def invalid_entry_count(self) -> int:
         """Return the number of invalid gossip entries received in the channel `networks`."""
         return self._gossip.refused
 
@@ -168,7 +168,7 @@ class NetworkRegistry:
         self._unstored.discard(network_id)
         self._gossip.publish(network_id, None)
 
-    def conflicts(self) -> frozenset[str]:
+    def conflict_warnings(self) -> frozenset[str]:
         """Return the warnings about local networks that differ from the network of the same name on other hosts."""
         return frozenset(warning.text for warning in self._list_warnings())
 
@@ -292,7 +292,7 @@ class NetworkRegistry:
         self._unhealthy_ips = frozenset(
             address for network in self._list_networks() for address in network.unhealthy_ips
         )
-        conflicts = self.conflicts()
+        conflicts = self.conflict_warnings()
         for text in sorted(conflicts - self._logged_conflicts):
             log.warning(text)
         self._logged_conflicts = conflicts

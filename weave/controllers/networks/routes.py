@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from weave.api.networks import REMOVAL_DEADLINE_S, NetworkReport, render_networks
-from weave.api.server.operations import ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import ApiReply
 
 ListNetworks = Callable[[], list[NetworkReport]]
@@ -40,6 +40,6 @@ def operations(reports: ListNetworks, remove: RemoveNetworks) -> tuple[Operation
             "one line for each network",
             openapi_tag="networks",
             deadline_s=REMOVAL_DEADLINE_S,
-            fields=(Field("force", FieldType.FLAG, "Disconnect the containers that use the networks.", True),),
+            fields=(ArgumentSpec("force", FieldType.FLAG, "Disconnect the containers that use the networks.", True),),
         ),
     )

@@ -19,7 +19,7 @@ from weave.dns.limits import MAX_SERVICE_RECORDS
 from weave.errors import LocalError, RemoteError
 
 
-class BadService(RemoteError):  # noqa: N818 - named after the document
+class InvalidServiceJson(RemoteError):  # noqa: N818 - named after the document
     """The JSON description of a Kubernetes service is invalid."""
 
 
@@ -71,12 +71,12 @@ class ServiceChanges:
     ends_resync: bool
 
 
-def read_changes(data: bytes) -> ServiceChanges:
-    """Parse a JSON update of Kubernetes services; raise `BadService` if it is invalid or a service has no name."""
+def parse_service_changes(data: bytes) -> ServiceChanges:
+    """Parse a JSON update of Kubernetes services; raise `InvalidServiceJson` for bad JSON or an unnamed service."""
     try:
         fields = _expect_map(json.loads(data), "a message about services")
     except (ValueError, RecursionError) as exc:
-        raise BadService(f"the service update is not valid JSON: {exc}") from exc
+        raise InvalidServiceJson(f"the service update is not valid JSON: {exc}") from exc
     changed = {}
     refused = {}
     for document in _expect_list(fields.get("changed"), "a message about services"):
@@ -84,7 +84,7 @@ def read_changes(data: bytes) -> ServiceChanges:
         kept = json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
         try:
             changed[key] = read_service(document), kept
-        except BadService as exc:
+        except InvalidServiceJson as exc:
             refused[key] = str(exc)
     gone = tuple(map(str, _expect_list(fields.get("gone"), "a message about services")))
     return ServiceChanges(
@@ -101,7 +101,7 @@ def _service_key(document: object) -> str:
 
 
 def read_service(document: object) -> ClusterService:
-    """Parse the JSON description of a Kubernetes service; raise `BadService` if it is invalid."""
+    """Parse the JSON description of a Kubernetes service; raise `InvalidServiceJson` if it is invalid."""
     fields = _expect_map(document, "a service")
     what = f"the service {str(fields.get('namespace'))[:64]}/{str(fields.get('name'))[:64]}"
     external = str(fields.get("external_name") or "").lower().rstrip(".")
@@ -115,7 +115,7 @@ def read_service(document: object) -> ClusterService:
     )
     records = sum(len(endpoint.addresses) + len(endpoint.ports) for endpoint in service.endpoints)
     if records > MAX_SERVICE_RECORDS:
-        raise BadService(f"{what} has {records} DNS records; the limit is {MAX_SERVICE_RECORDS}")
+        raise InvalidServiceJson(f"{what} has {records} DNS records; the limit is {MAX_SERVICE_RECORDS}")
     return service
 
 
@@ -136,14 +136,14 @@ def _parse_port(value: object, subject: str) -> NamedPort:
     match value:
         case [str(name), str(protocol), int(number)] if 0 < number <= MAX_PORT:
             return NamedPort(_parse_label(name, subject), _parse_label(protocol, subject), number)
-    raise BadService(f"{subject} has the invalid port {str(value)[:80]}; expected [name, protocol, number]")
+    raise InvalidServiceJson(f"{subject} has the invalid port {str(value)[:80]}; expected [name, protocol, number]")
 
 
 def _parse_addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
     try:
         addresses = {parse_address(str(entry)) for entry in _expect_list(value, subject)}
     except LocalError as exc:
-        raise BadService(f"{subject}: {exc}") from exc
+        raise InvalidServiceJson(f"{subject}: {exc}") from exc
     return sorted_addresses(addresses)
 
 
@@ -154,13 +154,13 @@ def sorted_addresses(addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
 
 def _parse_label(value: object, subject: str) -> str:
     if not isinstance(value, str) or "." in value:
-        raise BadService(f"{subject} has the name {str(value)[:80]!r}, which is not a single DNS label")
+        raise InvalidServiceJson(f"{subject} has the name {str(value)[:80]!r}, which is not a single DNS label")
     return _parse_name(f"{value.lower()}.", subject).removesuffix(".")
 
 
 def _parse_name(text: str, subject: str) -> str:
     if not is_valid_fqdn(text):
-        raise BadService(f"{subject} has the name {text[:80]!r}, which is not a valid host name")
+        raise InvalidServiceJson(f"{subject} has the name {text[:80]!r}, which is not a valid host name")
     return text
 
 
@@ -168,11 +168,11 @@ def _expect_list(value: object, subject: str) -> list[object]:
     if value is None:
         return []
     if not isinstance(value, list):
-        raise BadService(f"{subject} has an invalid field: expected a list, got {str(value)[:80]}")
+        raise InvalidServiceJson(f"{subject} has an invalid field: expected a list, got {str(value)[:80]}")
     return value
 
 
 def _expect_map(value: object, subject: str) -> Mapping[str, object]:
     if not isinstance(value, dict):
-        raise BadService(f"{subject} should be a JSON object, not {str(value)[:80]}")
+        raise InvalidServiceJson(f"{subject} should be a JSON object, not {str(value)[:80]}")
     return value

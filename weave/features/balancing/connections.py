@@ -15,14 +15,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.features.balancing.pools import PROTOCOLS, Frontend, Pool, PoolChanges, Pools, Target
+from weave.features.balancing.pools import PROTOCOLS, BackendAddress, Frontend, Pool, PoolChanges, Pools
 from weave.netlink.conntrack import NatEntry
 
 NO_POOL = Pool(())
 
 
 @dataclass(frozen=True, slots=True)
-class PoolSnapshot:
+class BackendPoolSnapshot:
     """A snapshot of all frontends and containers, against which conntrack entries are checked."""
 
     pools: Pools
@@ -49,9 +49,9 @@ class PoolSnapshot:
         is_known = (
             self.has_all_backends or target in pool.draining or entry.server_address in self.backends_removed_from_pool
         )
-        return is_known and target not in pool.backends and target not in pool.standby
+        return is_known and target not in pool.backends and target not in pool.standby_backends
 
-    def must_reset(self, entry: NatEntry) -> bool:
+    def needs_tcp_reset(self, entry: NatEntry) -> bool:
         """Return whether this is an established TCP connection to a container that no longer exists."""
         pool, target = self._find_pool_and_backend(entry)
         return (
@@ -62,7 +62,7 @@ class PoolSnapshot:
             and target not in pool.all_backends
         )
 
-    def _find_pool_and_backend(self, entry: NatEntry) -> tuple[Pool | None, Target]:
+    def _find_pool_and_backend(self, entry: NatEntry) -> tuple[Pool | None, BackendAddress]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
         protocol = PROTOCOLS.get(entry.protocol, "")
         for frontend in self.port_range_frontends:
@@ -70,11 +70,11 @@ class PoolSnapshot:
                 entry.address,
                 protocol,
             ):
-                return self.pools[frontend], Target(entry.server_address, frontend.port)
+                return self.pools[frontend], BackendAddress(entry.server_address, frontend.port)
         default = NO_POOL if entry.address in self.removed_vips else None
         return (
             self.pools.get(Frontend(entry.address, protocol, entry.port), default),
-            Target(entry.server_address, entry.server_port),
+            BackendAddress(entry.server_address, entry.server_port),
         )
 
 
@@ -99,14 +99,14 @@ class BackendTracker:
 
     def __init__(self) -> None:
         self._pools: dict[Frontend, Pool] = {}
-        self._former: dict[Frontend, frozenset[Target]] = {}
+        self._former: dict[Frontend, frozenset[BackendAddress]] = {}
         self._departed: set[IPAddress] = set()
         self._removed: set[IPAddress] = set()
         self._removed_vips: set[IPAddress] = set()
         self.must_scan = True
 
     @property
-    def former_backends(self) -> Mapping[Frontend, frozenset[Target]]:
+    def former_backends(self) -> Mapping[Frontend, frozenset[BackendAddress]]:
         """Return the backends that were removed from their pool but may still have open connections."""
         return self._former
 
@@ -127,7 +127,9 @@ class BackendTracker:
             self._pools[frontend] = new
             if former := (former | old.all_backends) - new.all_backends:
                 self._former[frontend] = former
-            self.must_scan |= not ({*old.backends} <= {*new.backends} and old.standby <= new.standby | {*new.backends})
+            self.must_scan |= not (
+                {*old.backends} <= {*new.backends} and old.standby_backends <= new.standby_backends | {*new.backends}
+            )
 
     def prune_removed_containers(self, containers: Collection[IPAddress]) -> None:
         """Forget the former backends whose containers no longer exist."""
@@ -148,13 +150,13 @@ class BackendTracker:
 
     def take_snapshot(
         self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool
-    ) -> PoolSnapshot | None:
+    ) -> BackendPoolSnapshot | None:
         """Return a snapshot of the pools and containers for the next conntrack scan, and clear the pending changes.
 
         Return None if no frontend exists and none has just been removed.
         """
         snapshot = (
-            PoolSnapshot(
+            BackendPoolSnapshot(
                 dict(self._pools),
                 [frontend for frontend in self._pools if frontend.last_port],
                 containers(),

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from weave.features.balancing.connections import PoolSnapshot, build_missing_dnat_predicate
+from weave.features.balancing.connections import BackendPoolSnapshot, build_missing_dnat_predicate
 from weave.features.balancing.pools import Frontend
 from weave.netlink.connection import Netlink
 from weave.netlink.conntrack import NETLINK_SOCK_DIAG, destroy_socket
@@ -16,7 +16,7 @@ def missing_dnat_filter(frontends: Collection[Frontend]) -> StaleEntryFilter:
     )
 
 
-def end_stale_connections(netlink: Netlink, snapshot: PoolSnapshot) -> None:
+def end_stale_connections(netlink: Netlink, snapshot: BackendPoolSnapshot) -> None:
     """Delete the conntrack entries of flows that must change backend, and close local sockets to removed backends.
 
     A forwarded connection has no local socket. Its next packet goes to another backend, which resets the connection.
@@ -24,9 +24,9 @@ def end_stale_connections(netlink: Netlink, snapshot: PoolSnapshot) -> None:
     entries = [
         entry
         for entry in read_entries(netlink, has_dnat=True)
-        if snapshot.must_reset(entry) or snapshot.must_rebalance(entry)
+        if snapshot.needs_tcp_reset(entry) or snapshot.must_rebalance(entry)
     ]
-    if reset := [entry for entry in entries if snapshot.must_reset(entry)]:
+    if reset := [entry for entry in entries if snapshot.needs_tcp_reset(entry)]:
         with Netlink(NETLINK_SOCK_DIAG) as sockets:
             sockets.run_collecting_errors([destroy_socket(entry) for entry in reset])
     delete_entries(netlink, entries)

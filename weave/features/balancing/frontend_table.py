@@ -76,7 +76,7 @@ class FrontendTable:
         removed = [vip for vip, had in had_vip.items() if had and vip not in self._vips]
         return _steps_to_transactions(self._build_netlink_steps(updates, added, removed))
 
-    def populate_transactions(self) -> Iterator[list[Message]]:
+    def initial_fill_transactions(self) -> Iterator[list[Message]]:
         """Return the netlink transactions that add the elements of all frontends to an empty nftables table."""
         return _steps_to_transactions(
             self._build_netlink_steps([(key, EMPTY, new) for key, new in self.frontends.items()], [*self._vips], [])

@@ -80,9 +80,9 @@ class LoadBalancerTable:
 
     def restore_after(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before this table."""
-        self._managed.restore_after(other)
+        self._managed.add_restore_dependency(other)
 
-    def adopt(self) -> None:
+    def adopt_existing_table(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
         try:
             frontends = read_table(self._managed.kernel, self._name)

@@ -25,7 +25,7 @@ class Frontend(NamedTuple):
         return f"{self.port}-{self.last_port}" if self.last_port else str(self.port)
 
 
-class Target(NamedTuple):
+class BackendAddress(NamedTuple):
     """The address and port of a backend."""
 
     address: IPAddress
@@ -41,13 +41,13 @@ class Target(NamedTuple):
 class Pool:
     """The backends of one frontend."""
 
-    backends: tuple[Target, ...]
+    backends: tuple[BackendAddress, ...]
     """The backends that get new connections. If there are none, connections are rejected."""
     is_sticky: bool = False
     """Each client stays on the same backend while that backend is ready."""
-    standby: frozenset[Target] = frozenset()
+    standby_backends: frozenset[BackendAddress] = frozenset()
     """Healthy backends that are not preferred, or whose host has just become unreachable. They keep all their flows."""
-    draining: frozenset[Target] = frozenset()
+    draining: frozenset[BackendAddress] = frozenset()
     """Backends that are draining or down. They keep their established TCP connections, and their UDP flows move."""
     masqueraded_backends: frozenset[IPAddress] = frozenset()
     """The backends whose replies would bypass weave. The ingress host masquerades connections to them."""
@@ -55,9 +55,9 @@ class Pool:
     """The only clients that may connect; None allows all clients."""
 
     @property
-    def all_backends(self) -> frozenset[Target]:
+    def all_backends(self) -> frozenset[BackendAddress]:
         """Return all backends that may still have open connections."""
-        return self.standby.union(self.backends, self.draining)
+        return self.standby_backends.union(self.backends, self.draining)
 
 
 Pools = Mapping[Frontend, Pool]

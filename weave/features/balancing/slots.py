@@ -89,7 +89,7 @@ def _build_slots(backends: Slots, is_sticky: bool) -> Slots:
 
 def _assign_by_maglev(backends: Slots) -> Slots:
     """Assign backends to `SIZES[0]` hash table slots by Maglev hashing, as older routers do."""
-    preferences = {backend: iter(_preference_list(backend)) for backend in backends[: SIZES[0]]}
+    preferences = {backend: iter(_maglev_slot_permutation(backend)) for backend in backends[: SIZES[0]]}
     table: dict[int, bytes] = {}
     while len(table) < SIZES[0]:
         for backend, preference in preferences.items():
@@ -99,7 +99,7 @@ def _assign_by_maglev(backends: Slots) -> Slots:
 
 
 @lru_cache(maxsize=CACHED_POOLS)
-def _preference_list(backend: bytes) -> tuple[int, ...]:
+def _maglev_slot_permutation(backend: bytes) -> tuple[int, ...]:
     return tuple(sorted(range(SIZES[0]), key=lambda slot: _stable_hash(backend + slot.to_bytes(2))))
 
 

@@ -48,7 +48,7 @@ ADVERTISED: ChannelCodec[IPAddress, bool] = ChannelCodec(
 )
 
 
-class Anycast:
+class AnycastAddressTracker:
     """Publishes the anycast addresses that this host advertises, and receives those of the other hosts."""
 
     def __init__(self, mesh: MeshService, me: PeerName, exchange: ConntrackExchange) -> None:

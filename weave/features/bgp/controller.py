@@ -22,7 +22,7 @@ from weave.api.samples import Metric, Sample, SampleKind
 from weave.config.bgp import BgpPeerConfig
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
-from weave.features.bgp.anycast import ADVERTISED, Anycast
+from weave.features.bgp.anycast import ADVERTISED, AnycastAddressTracker
 from weave.features.bgp.connection import connect, local_address
 from weave.features.bgp.prefixes import AdvertisedPrefixes, next_hops
 from weave.features.bgp.session import Session, SessionConfig, SessionState
@@ -76,7 +76,7 @@ class BgpSpeaker:
         host_addresses: Callable[[], Mapping[IPAddress, str]],
         rng: Random,
         ready: Callable[[], Awaitable[None]],
-        anycast: Anycast,
+        anycast: AnycastAddressTracker,
     ) -> None:
         """Create the BGP speaker for the neighbours in `routers`.
 
@@ -114,7 +114,7 @@ class BgpSpeaker:
         return Component(
             name="BGP",
             tasks=(self.run,) if self._neighbours else (),
-            leave=self._withdraw_at_shutdown,
+            on_graceful_shutdown=self._withdraw_at_shutdown,
             channel_handlers={ADVERTISED.channel: self._anycast.replica.receive},
             refusal_counts=lambda: +Counter({"malformed BGP address": self._anycast.replica.refused}),
             metrics=self._metrics,
@@ -131,7 +131,7 @@ class BgpSpeaker:
             for neighbour in self._neighbours:
                 self._nursery.start_soon(self._reconnect, neighbour)
 
-    async def withdraw(self) -> None:
+    async def withdraw_all_routes(self) -> None:
         """Withdraw all routes, because this host is leaving the network permanently."""
         self._read_routes = lambda: None
         await self._flush_updates()
@@ -141,7 +141,7 @@ class BgpSpeaker:
         self._is_drained = is_drained
         self._poll.trigger()
 
-    def keep_at_shutdown(self) -> None:
+    def keep_routes_at_shutdown(self) -> None:
         """Leave all routes with the neighbours after the shutdown, because the router restarts."""
         self._is_restarting = True
 
@@ -271,7 +271,7 @@ class BgpSpeaker:
             await self.update_routes()
             if not self._has_joined:
                 self._has_joined = True
-                await self._nursery.start(self._join_ecmp_group)
+                await self._nursery.start(self._import_connections_for_ecmp)
             session = Session(
                 self._session_config(neighbour.router, local_address(stream)),
                 self._routes,
@@ -286,7 +286,7 @@ class BgpSpeaker:
                 await stream.send_all(session.take_output())
             raise end
 
-    async def _join_ecmp_group(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _import_connections_for_ecmp(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Take over connections from the other hosts, because the first session adds this host to the ECMP paths."""
         async with self._anycast.connection_handover(self._anycast_addresses, frozenset()):
             task_status.started()

@@ -54,7 +54,7 @@ class _Capability(IntEnum):
     FOUR_OCTET_AS = 65
 
 
-class _Attribute(IntEnum):
+class _PathAttributeType(IntEnum):
     ORIGIN = 1
     AS_PATH = 2
     NEXT_HOP = 3
@@ -223,19 +223,21 @@ class Path:
 
 def encode_routes(networks: Iterable[IPNetwork], path: Path) -> Iterator[bytes]:
     """Encode UPDATE messages that advertise routes of the next hop's address family."""
-    common = _encode_attribute(_TRANSITIVE, _Attribute.ORIGIN, b"\0")
-    common += _encode_attribute(_TRANSITIVE, _Attribute.AS_PATH, b"" if path.is_ibgp else _encode_as_path(path))
+    common = _encode_attribute(_TRANSITIVE, _PathAttributeType.ORIGIN, b"\0")
+    common += _encode_attribute(_TRANSITIVE, _PathAttributeType.AS_PATH, b"" if path.is_ibgp else _encode_as_path(path))
     if not path.has_four_octet_as and not path.is_ibgp and _two_octet_asn(path.asn) == AS_TRANS:
-        common += _encode_attribute(_OPTIONAL | _TRANSITIVE, _Attribute.AS4_PATH, struct.pack(">BBI", 2, 1, path.asn))
+        common += _encode_attribute(
+            _OPTIONAL | _TRANSITIVE, _PathAttributeType.AS4_PATH, struct.pack(">BBI", 2, 1, path.asn)
+        )
     if path.is_ibgp:
-        common += _encode_attribute(_TRANSITIVE, _Attribute.LOCAL_PREF, struct.pack(">I", _DEFAULT_PREFERENCE))
+        common += _encode_attribute(_TRANSITIVE, _PathAttributeType.LOCAL_PREF, struct.pack(">I", _DEFAULT_PREFERENCE))
     hop = path.next_hop.packed
     for routes in _encode_nlri_batches(networks):
         if path.next_hop.version == 4:
-            yield _encode_update(common + _encode_attribute(_TRANSITIVE, _Attribute.NEXT_HOP, hop), routes)
+            yield _encode_update(common + _encode_attribute(_TRANSITIVE, _PathAttributeType.NEXT_HOP, hop), routes)
         else:
             reach = struct.pack(">HBB", AFI[6], UNICAST, len(hop)) + hop + b"\0" + routes
-            yield _encode_update(_encode_attribute(_OPTIONAL, _Attribute.MP_REACH, reach) + common)
+            yield _encode_update(_encode_attribute(_OPTIONAL, _PathAttributeType.MP_REACH, reach) + common)
 
 
 def _encode_as_path(path: Path) -> bytes:
@@ -257,7 +259,7 @@ def encode_withdrawal(networks: Iterable[IPNetwork], version: int) -> Iterator[b
             yield encode_message(MessageType.UPDATE, struct.pack(">H", len(routes)) + routes + b"\0\0")
         else:
             withdrawn = struct.pack(">HB", AFI[version], UNICAST) + routes
-            yield _encode_update(_encode_attribute(_OPTIONAL, _Attribute.MP_UNREACH, withdrawn))
+            yield _encode_update(_encode_attribute(_OPTIONAL, _PathAttributeType.MP_UNREACH, withdrawn))
 
 
 def encode_end_of_rib(version: int) -> bytes:
@@ -265,7 +267,7 @@ def encode_end_of_rib(version: int) -> bytes:
     if version == 4:
         return encode_message(MessageType.UPDATE, END_OF_RIB)
     return _encode_update(
-        _encode_attribute(_OPTIONAL, _Attribute.MP_UNREACH, struct.pack(">HB", AFI[version], UNICAST))
+        _encode_attribute(_OPTIONAL, _PathAttributeType.MP_UNREACH, struct.pack(">HB", AFI[version], UNICAST))
     )
 
 
@@ -290,7 +292,7 @@ def _encode_update(attributes: bytes, routes: bytes = b"") -> bytes:
     return encode_message(MessageType.UPDATE, struct.pack(">HH", 0, len(attributes)) + attributes + routes)
 
 
-def _encode_attribute(flags: int, code: _Attribute, value: bytes) -> bytes:
+def _encode_attribute(flags: int, code: _PathAttributeType, value: bytes) -> bytes:
     if len(value) > 255:
         return struct.pack(">BBH", flags | _EXTENDED, code, len(value)) + value
     return bytes((flags, code, len(value))) + value

@@ -16,7 +16,7 @@ VIP_TIMEOUT_S = 5.0
 """How long the first sessions after a start wait for the VIP election."""
 
 
-class ServiceSource(Protocol):
+class ServiceIpSource(Protocol):
     """The interface through which BGP reads the service IPs to advertise."""
 
     def advertised_ips(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
@@ -46,10 +46,10 @@ class RouteSources:
     ipam: Allocators | None
     endpoint_publisher: EndpointPublisher
     exposure: HostExposure
-    services: ServiceSource
+    services: ServiceIpSource
     vips: VipSource
 
-    def routes(self) -> AdvertisedPrefixes | None:
+    def prefixes_to_advertise(self) -> AdvertisedPrefixes | None:
         """Return the prefixes to advertise; None while this host has no overlay address (`weave expose`)."""
         if not self.exposure.is_exposed:
             return None
@@ -58,7 +58,7 @@ class RouteSources:
         ]
         service_ips, idle = self.services.advertised_ips()
         routes = prefixes_to_advertise(
-            [] if self.ipam is None else self.ipam.own_blocks(),
+            [] if self.ipam is None else self.ipam.owned_blocks(),
             containers,
             {*service_ips, *self.vips.advertised_vips({*containers})},
             idle,
@@ -66,7 +66,7 @@ class RouteSources:
         return replace(routes, draining_addresses=self.services.draining_addresses())
 
     async def wait_until_ready(self) -> None:
-        """Wait until the result of `routes` is complete after a router start."""
+        """Wait until the result of `prefixes_to_advertise` is complete after a router start."""
         await self.services.wait_until_ready()
         with trio.move_on_after(VIP_TIMEOUT_S):
             await self.vips.wait_until_ready()

@@ -30,7 +30,7 @@ from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
 from weave.features.clusters import known_hosts
-from weave.features.clusters.exchange import Exporter, Importer, ImportTargets
+from weave.features.clusters.exchange import ImportTargets, InterClusterExporter, JoinedClusterImporter
 from weave.features.clusters.findings import ClusterHealth, explain_unjoined_subnet
 from weave.features.clusters.gossip import (
     MAX_VERSION,
@@ -115,14 +115,16 @@ class Clusters:
         host: ClusterDependencies,
     ) -> None:
         self.state = ClusterState(local, network_ranges)
-        self.exporter = Exporter(host.local_peer, host.mesh, host.inter_cluster, host.network_name_of, host.pod_labels)
+        self.exporter = InterClusterExporter(
+            host.local_peer, host.mesh, host.inter_cluster, host.network_name_of, host.pod_labels
+        )
         self.on_members_changed = Hook[[]]()
         self.known_hosts: dict[PeerName, KnownHost] = {}
         """The hosts of the joined clusters, including those that the mesh has forgotten."""
         self._host = host
         self._inter_cluster = host.inter_cluster
         self._cluster_peers = tuple(cluster_peers)
-        self._importer = Importer(self._inter_cluster, host.imports)
+        self._importer = JoinedClusterImporter(self._inter_cluster, host.imports)
         self._registry = ReplicatedMap(
             self._inter_cluster,
             host.local_peer,
@@ -168,7 +170,7 @@ class Clusters:
         mesh.hello_features.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_id})
         mesh.hello_features.subscribe(self._free_range_hello_features)
         mesh.on_invited.subscribe(self._register_invited_cluster)
-        mesh.on_published.subscribe(self.exporter.channel_changed)
+        mesh.on_published.subscribe(self.exporter.schedule_channel_export)
         mesh.on_connections_changed.subscribe(self._reconciler.trigger)
         inter.core.add_features(features)
         inter.on_changed.subscribe(self._entries_changed)
@@ -177,7 +179,7 @@ class Clusters:
         inter.on_persist.subscribe(lambda changes: self._host.persister.enqueue(with_table_prefix(changes)))
 
     @property
-    def base_component(self) -> Component:
+    def inter_cluster_mesh_component(self) -> Component:
         """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
         return Component(
             name="inter-cluster mesh",
@@ -263,14 +265,14 @@ class Clusters:
             },
         }
 
-    def require_joined(self) -> None:
+    def require_local_cluster_joined(self) -> None:
         """Raise `Conflict` if the local cluster has left the network."""
         if self.state.has_left(self.state.local):
             raise Conflict(codes.CLUSTER_LEFT.finding(cluster=self.state.local.name).text)
 
     async def leave(self, name: str | None) -> list[str]:
         """Remove a cluster (None: the local one) from the network; return the other clusters that are unreachable."""
-        self.require_joined()
+        self.require_local_cluster_joined()
         cluster = self.state.local if name is None else self.state.find_by_name(name)
         if cluster is None:
             raise NotFound(f"no cluster {name} has joined; `weave cluster ls` lists the clusters")
@@ -301,7 +303,7 @@ class Clusters:
 
     def _free_range_hello_features(self) -> dict[str, str] | None:
         is_inviting = self._host.mesh.invitations.valid_psks(trio.current_time())
-        return {FREE_RANGES: self.state.ranges_for_new_site()} if is_inviting else None
+        return {FREE_RANGES: self.state.ipalloc_range_for_new_site()} if is_inviting else None
 
     def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
         if peer.is_inter_cluster_responder:
@@ -365,7 +367,7 @@ class Clusters:
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._host.multi_cluster_view.set_joined_peers(frozenset(peers))
         self._host.multi_cluster_view.set_tunnelled_peers(self._tunnelled_peers())
-        self._inter_cluster.core.retain_peers(self._host.multi_cluster_view.tunnelled)
+        self._inter_cluster.core.set_alive_unreachable_peers(self._host.multi_cluster_view.tunnelled)
         self._importer.set_peers(
             peers, self._inter_cluster.core.reachable_peers() | self._host.multi_cluster_view.tunnelled
         )

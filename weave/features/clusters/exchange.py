@@ -29,7 +29,7 @@ from weave.wire import WireError
 DEBOUNCE_S = 0.02
 
 
-class Exporter:
+class InterClusterExporter:
     """Publishes this router's DNS names, endpoints and multicast groups in the inter-cluster mesh."""
 
     def __init__(
@@ -53,7 +53,7 @@ class Exporter:
         self._network_of = network_of
         self._stale = set(SHARED_CHANNELS)
 
-    def channel_changed(self, channel: str) -> None:
+    def schedule_channel_export(self, channel: str) -> None:
         """Schedule the export of a gossip channel to other clusters, because this router's entries have changed."""
         if channel in SHARED_CHANNELS:
             self._stale.add(channel)
@@ -94,7 +94,7 @@ class ImportTargets:
     links_changed: Callable[[], None]
 
 
-class Importer:
+class JoinedClusterImporter:
     """Imports the DNS names, endpoints and multicast groups of other clusters, for as long as they are joined."""
 
     def __init__(self, inter_cluster: MeshService, imports: ImportTargets) -> None:

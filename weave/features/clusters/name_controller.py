@@ -168,7 +168,7 @@ class ClusterNameController:
             return
         settings = apply_assignment(self._settings, assignment)
         changed = settings.cluster if assignment.name else None  # also if this router has its own --cluster-name
-        if (reason := self._clusters.check_option_change(changed, settings.network_range)) is not None:
+        if (reason := self._clusters.option_change_conflict(changed, settings.network_range)) is not None:
             raise Conflict(reason)
 
     async def _recover(self) -> None:

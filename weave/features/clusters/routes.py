@@ -5,8 +5,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import UNNAMED, render_clusters
-from weave.api.errors import FeatureOff
-from weave.api.server.operations import ApiCall, Field, FieldType, Operation
+from weave.api.errors import FeatureDisabled
+from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.config.options import DEFAULT_NETWORK_RANGE
 from weave.errors import LocalError
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def _require_cluster_name(controller: "Clusters | None") -> "Clusters":
     if controller is None:
-        raise FeatureOff(UNNAMED)
+        raise FeatureDisabled(UNNAMED)
     return controller
 
 
@@ -29,7 +29,7 @@ async def _list_clusters(controller: "Clusters | None", _call: ApiCall) -> ApiRe
 
 
 async def _invite_cluster(controller: "Clusters | None", call: ApiCall) -> ApiReply:
-    _require_cluster_name(controller).require_joined()
+    _require_cluster_name(controller).require_local_cluster_joined()
     invitation = call.control.invite()
     return ApiReply(invitation.token, asdict(invitation))
 
@@ -60,12 +60,12 @@ async def _assign_name(names: ClusterNameController, call: ApiCall) -> ApiReply:
     return ApiReply("\n".join(unconfirmed), {"unconfirmed": unconfirmed})
 
 
-async def _remove_name(names: ClusterNameController, _call: ApiCall) -> ApiReply:
+async def _remove_cluster_name(names: ClusterNameController, _call: ApiCall) -> ApiReply:
     unconfirmed = await names.unassign()
     return ApiReply("\n".join(unconfirmed), {"unconfirmed": unconfirmed})
 
 
-def _name_operations(names: ClusterNameController) -> tuple[Operation, ...]:
+def _cluster_name_operations(names: ClusterNameController) -> tuple[Operation, ...]:
     result = "the hosts that have not stored the change"
     return (
         Operation(
@@ -84,15 +84,15 @@ def _name_operations(names: ClusterNameController) -> tuple[Operation, ...]:
             result,
             openapi_tag="clusters",
             fields=(
-                Field("name", FieldType.TEXT, "The name of the cluster.", "west"),
-                Field("network_range", FieldType.TEXT, "The range of all clusters.", DEFAULT_NETWORK_RANGE),
+                ArgumentSpec("name", FieldType.TEXT, "The name of the cluster.", "west"),
+                ArgumentSpec("network_range", FieldType.TEXT, "The range of all clusters.", DEFAULT_NETWORK_RANGE),
             ),
         ),
         Operation(
             "DELETE",
             "/clusters/name",
             "Remove the name of the local cluster from all its hosts",
-            partial(_remove_name, names),
+            partial(_remove_cluster_name, names),
             result,
             openapi_tag="clusters",
         ),
@@ -102,7 +102,7 @@ def _name_operations(names: ClusterNameController) -> tuple[Operation, ...]:
 def operations(controller: "Clusters | None", names: ClusterNameController) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
-        *_name_operations(names),
+        *_cluster_name_operations(names),
         Operation(
             "GET",
             "/clusters",
@@ -126,7 +126,9 @@ def operations(controller: "Clusters | None", names: ClusterNameController) -> t
             partial(_remove_cluster, controller),
             "the clusters that are unreachable, and so have not been notified yet",
             openapi_tag="clusters",
-            fields=(Field("name", FieldType.TEXT, "The cluster to remove; by default the local cluster.", "east"),),
+            fields=(
+                ArgumentSpec("name", FieldType.TEXT, "The cluster to remove; by default the local cluster.", "east"),
+            ),
         ),
         Operation(
             "POST",
@@ -135,6 +137,6 @@ def operations(controller: "Clusters | None", names: ClusterNameController) -> t
             partial(_readmit_cluster, controller),
             "nothing",
             openapi_tag="clusters",
-            fields=(Field("cluster", FieldType.TEXT, "The name and the ranges, separated by spaces.", "hub"),),
+            fields=(ArgumentSpec("cluster", FieldType.TEXT, "The name and the ranges, separated by spaces.", "hub"),),
         ),
     )

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from weave.addresses import IPNetwork, ip_network, is_subnet_of
 from weave.api import clusters as api
 from weave.api.clusters import ClusterReport
-from weave.clusters import Cluster, choose_site_range, find_free_range
+from weave.clusters import Cluster, choose_free_cluster_range, find_free_range
 from weave.config.options import DEFAULT_RANGE
 from weave.controllers.lww import LwwMap
 from weave.features.clusters.gossip import ClusterRegistration, derive_cluster_id
@@ -59,7 +59,7 @@ class ClusterState:
         Call this method also when a cluster joins or leaves.
         """
         self._index_registry()
-        current = {cluster: self._current_version(cluster) for cluster in set(peers.values())}
+        current = {cluster: self._latest_name_and_ranges(cluster) for cluster in set(peers.values())}
         self.peers = {
             peer: current[cluster] or self._peer_cluster_until_registered(peer, cluster)
             for peer, cluster in peers.items()
@@ -120,7 +120,7 @@ class ClusterState:
         """Return all registered names and ranges of a cluster, the newest first."""
         return self._versions.get(self.id_of(cluster), [])
 
-    def _current_version(self, cluster: Cluster) -> Cluster | None:
+    def _latest_name_and_ranges(self, cluster: Cluster) -> Cluster | None:
         """Return the newest name and ranges of a cluster that fit `--network-range`; None if it is not registered."""
         if self.id_of(cluster) == self.local_id:
             return self.local
@@ -132,14 +132,14 @@ class ClusterState:
         """Keep a peer in its cluster while the registry entry of the cluster's change is in transit."""
         before = self.peers.get(peer)
         return (
-            (self._current_version(before) or cluster)
+            (self._latest_name_and_ranges(before) or cluster)
             if before is not None and cluster.is_compatible_with_previous(before)
             else cluster
         )
 
     def _other_clusters(self) -> list[Cluster]:
         """Return the current name and ranges of each other cluster, joined or left, sorted."""
-        current = (self._current_version(versions[0]) for versions in self._versions.values())
+        current = (self._latest_name_and_ranges(versions[0]) for versions in self._versions.values())
         return sorted((cluster for cluster in current if cluster is not None and cluster != self.local), key=str)
 
     def registered_clusters(self) -> list[Cluster]:
@@ -237,10 +237,12 @@ class ClusterState:
             )
         return self._find_conflict(remote, others)
 
-    def ranges_for_new_site(self) -> str:
+    def ipalloc_range_for_new_site(self) -> str:
         """Return the `--ipalloc-range` for a new site; empty if `--network-range` is full."""
         taken = [range_ for cluster in (self.local, *self.registered_clusters()) for range_ in cluster.ranges]
-        ranges = [choose_site_range(network, taken, ip_network(DEFAULT_RANGE)) for network in self.network_ranges]
+        ranges = [
+            choose_free_cluster_range(network, taken, ip_network(DEFAULT_RANGE)) for network in self.network_ranges
+        ]
         return "" if None in ranges else ",".join(map(str, ranges))
 
     def _find_conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
@@ -267,7 +269,7 @@ class ClusterState:
 
     # --- changes of the local cluster ----------------------------------------------------------------------------
 
-    def check_option_change(self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]) -> str | None:
+    def option_change_conflict(self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]) -> str | None:
         """Return why new options would disconnect a joined cluster, or None. `changed` is None without a name."""
         if not self.joined:
             return None
@@ -279,7 +281,7 @@ class ClusterState:
         restarted.set_former_cluster(self.local)
         restarted.update({})
         for cluster in self.joined:
-            version = restarted._current_version(cluster) or cluster
+            version = restarted._latest_name_and_ranges(cluster) or cluster
             if restarted._find_conflict(version, ()) is not None:
                 return (
                     f"this change would disconnect the cluster {version.name}; the network range must contain "

@@ -37,9 +37,9 @@ from weave.features.diagnosis.conclusion import (
     failed_flows,
     has_mixed_port_results,
     has_unexplained_loss,
-    is_working,
+    is_path_working,
 )
-from weave.features.diagnosis.facts import ArpReplies, SharedSettings
+from weave.features.diagnosis.facts import ArpReplies, ComparedRouterSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.network import denial_findings, summarise_mesh_size, unique_peer_display_names
@@ -60,7 +60,7 @@ from weave.features.diagnosis.path_check import (
     recently_used_flows,
     service_flows,
 )
-from weave.features.diagnosis.prober import CaptureServer, Prober
+from weave.features.diagnosis.prober import CaptureServer, ContainerProber
 from weave.features.diagnosis.results import CheckResult, PathResult
 from weave.features.diagnosis.status import DnsRecord, RouterStatus
 from weave.features.diagnosis.trace.endpoints import (
@@ -105,11 +105,11 @@ STRUCTURED = 2
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
 
 
-class HostResponse(NamedTuple):
+class HostCheckResponse(NamedTuple):
     """The findings and settings of another host."""
 
     findings: Sequence[Finding]
-    settings: SharedSettings | None
+    settings: ComparedRouterSettings | None
 
 
 class Checker:
@@ -132,7 +132,7 @@ class Checker:
     ) -> None:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = CaptureServer(linked, reader, status, tunnels)
-        prober = Prober(linked, self.calls, reader, self.captures, components)
+        prober = ContainerProber(linked, self.calls, reader, self.captures, components)
         self._paths = PathChecker(tracer, prober, reader, self.calls, status, components)
         self._lan = LanPathChecker(mesh, self.calls, self._paths, prober, tracer, status)
         self._components = components
@@ -196,7 +196,7 @@ class Checker:
         ]
         if (lost := await self._report_detached_containers(gone)) is not None:
             return lost
-        is_open = all(is_working(path) or has_mixed_port_results(path) for path in result.paths)
+        is_open = all(is_path_working(path) or has_mixed_port_results(path) for path in result.path_results)
         return downgrade_denials_to_warnings(result) if is_open and not flow.is_explicit_port else result
 
     async def _check_with_retry(
@@ -225,7 +225,7 @@ class Checker:
                 if dst.address.version == pairs[0][1].address.version
             ]  # IPv6 would only repeat a fault of IPv4
             return build_check_result(
-                [path for paths in path_groups for path in paths] if all(map(is_working, first)) else first
+                [path for paths in path_groups for path in paths] if all(map(is_path_working, first)) else first
             )
 
         status = self._status()
@@ -264,7 +264,7 @@ class Checker:
             replace(
                 listening,
                 reconciles_before_report=flow.reconciles_before_report,
-                resolves_name=flow.resolves_name and not is_fallback,
+                includes_dns_lookup=flow.includes_dns_lookup and not is_fallback,
             )
             for listening in listening_flows or [flow]
         ]
@@ -274,7 +274,7 @@ class Checker:
             path = await self._paths.check(
                 src, dst, [*flows, PING] if flow.port and server is None else flows, listening_flows
             )
-        untested = untested if is_working(path) else []
+        untested = untested if is_path_working(path) else []
         if src.record is not None and server is not None and not flow.is_explicit_port:
             untested += server.untested_port_warnings()
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *untested])
@@ -291,7 +291,7 @@ class Checker:
         src = path.trace.source
         status, failed = self._status(), failed_flows(path)
         targets = [
-            replace(flow, port=port, resolves_name=False)
+            replace(flow, port=port, includes_dns_lookup=False)
             for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
             if (port := server.target_port(flow.protocol, flow.port))
         ][:MAX_SERVICES]
@@ -371,7 +371,7 @@ class Checker:
         """Check all hosts and return the merged findings."""
         status = self._status()
         local: list[Finding] = []
-        settings: dict[str, SharedSettings] = {}
+        settings: dict[str, ComparedRouterSettings] = {}
         arp_replies: dict[str, ArpReplies] = {}
         host = status.nickname
 
@@ -417,7 +417,7 @@ class Checker:
             summary=summarise_mesh_size(status, 1 + len(responses)),
         )
 
-    async def _query_host(self, peer: PeerName, host: str) -> HostResponse:
+    async def _query_host(self, peer: PeerName, host: str) -> HostCheckResponse:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
 
         async def extend_deadline() -> None:
@@ -429,7 +429,7 @@ class Checker:
                 nursery.start_soon(extend_deadline)
                 body = await self.calls.call(peer, {"o": "host", "v": STRUCTURED})
             nursery.cancel_scope.cancel()
-        return HostResponse(decode_findings(body, host), decode_settings(body))
+        return HostCheckResponse(decode_findings(body, host), decode_settings(body))
 
     async def _respond_with_findings(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
@@ -443,7 +443,7 @@ class Checker:
 
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
         if request.get("o") in ("host", "ports"):  # the first request of a check
-            self._status.expire()
+            self._status.invalidate()
         match request.get("o"):
             case "host":
                 return await self._respond_with_findings(request)
@@ -454,7 +454,7 @@ class Checker:
             case "lan":
                 return await self._lan.respond(request)
             case "ports":
-                return await self._paths.respond_with_ports(request)
+                return await self._paths.report_listening_ports(request)
             case "bundle":
                 return await self.bundles.respond(request)
             case _:

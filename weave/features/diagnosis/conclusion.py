@@ -40,19 +40,21 @@ def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
     hosts = sorted({direction.host for path in paths for direction in path.trace.directions})
     findings = _merge_path_findings(paths)
     if rules := _find_exceeded_connection_limits(paths, findings) or _find_mac_filters(paths, findings):
-        return CheckResult(rules, hosts, f"{source.arg} may reach {_describe_destination(paths[0])}", paths=paths)
+        return CheckResult(
+            rules, hosts, f"{source.user_argument} may reach {_describe_destination(paths[0])}", path_results=paths
+        )
     unreachable = [
         _describe_destination(path) + (f" on {', '.join(failed_flows(path))}" if has_mixed_port_results(path) else "")
         for path in paths
-        if not is_working(path)
+        if not is_path_working(path)
     ]
     if not unreachable:
         findings += _client_path_notes(paths[0])
-        return CheckResult(findings, hosts, _summarise_working_paths(paths, findings), paths=paths)
+        return CheckResult(findings, hosts, _summarise_working_paths(paths, findings), path_results=paths)
     if not any(finding.is_broken for finding in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(paths[0].trace.directions[0].host))
-    summary = f"{source.arg} does not reach {', '.join(unreachable)}"
-    return CheckResult(findings, hosts, summary, paths=paths, is_unreachable=True)
+    summary = f"{source.user_argument} does not reach {', '.join(unreachable)}"
+    return CheckResult(findings, hosts, summary, path_results=paths, is_unreachable=True)
 
 
 def _merge_path_findings(paths: Sequence[PathResult]) -> list[Finding]:
@@ -72,9 +74,11 @@ def _name_failing_address(finding: Finding, path: PathResult, paths: Sequence[Pa
     """Prefix an error with the address of its path, if another address of the same name works."""
     failing = path.trace.destination
     working = [
-        other.trace.destination for other in paths if other.trace.destination.arg == failing.arg and is_working(other)
+        other.trace.destination
+        for other in paths
+        if other.trace.destination.user_argument == failing.user_argument and is_path_working(other)
     ]
-    if not finding.is_broken or not working or is_working(path):
+    if not finding.is_broken or not working or is_path_working(path):
         return finding
     version = failing.address.version
     family = "" if any(other.address.version == version for other in working) else f"over IPv{version} "
@@ -84,11 +88,11 @@ def _name_failing_address(finding: Finding, path: PathResult, paths: Sequence[Pa
 def _client_path_notes(path: PathResult) -> list[Finding]:
     """Return a note if a host sent the probes in place of the external client that the user specified."""
     source, host = path.trace.source, path.trace.directions[0].host
-    if source.record is not None or source.arg == LAN:
+    if source.record is not None or source.user_argument == LAN:
         return []
     return [
         codes.CLIENT_PATH_NOT_TESTED.finding(
-            host=host, sender=source.address, client=source.arg, address=path.trace.destination.address
+            host=host, sender=source.address, client=source.user_argument, address=path.trace.destination.address
         )
     ]
 
@@ -103,7 +107,7 @@ def _summarise_working_paths(paths: Sequence[PathResult], findings: Sequence[Fin
         finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
     is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in _select_verdict_probes(paths[0]))
-    return f"{source.arg} {'reaches' if is_certain else 'may reach'} {', '.join(reached)}"
+    return f"{source.user_argument} {'reaches' if is_certain else 'may reach'} {', '.join(reached)}"
 
 
 def _find_exceeded_connection_limits(paths: Sequence[PathResult], findings: Sequence[Finding]) -> list[Finding]:
@@ -152,7 +156,7 @@ def compare_ping_with_ports(path: PathResult) -> list[Finding]:
         return [*(step for step in steps if step.subject not in (SIZE, QUALITY)), replace(lost[0], subject=QUALITY)]
     if not ports or any(probes.verdict.severity != OK for probes in ports):
         return steps
-    flows, target = ", ".join(probes.flow for probes in ports), path.trace.destination.arg
+    flows, target = ", ".join(probes.flow for probes in ports), path.trace.destination.user_argument
     if not size_steps and any(probes.flow == "icmp" and not probes.answered for probes in path.probes):
         return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
     if any(step.has_code(codes.SEGMENTS_CLAMPED) for step in steps):  # TCP sends no packet of the pings' size
@@ -188,7 +192,11 @@ def has_unexplained_loss(result: CheckResult) -> bool:
 def _describe_destination(path: PathResult) -> str:
     """Return the name of the destination, followed by its address unless the name is the address."""
     endpoint = path.trace.destination
-    return endpoint.arg if endpoint.arg == str(endpoint.address) else f"{endpoint.arg} ({endpoint.address})"
+    return (
+        endpoint.user_argument
+        if endpoint.user_argument == str(endpoint.address)
+        else f"{endpoint.user_argument} ({endpoint.address})"
+    )
 
 
 def failed_flows(path: PathResult) -> list[str]:
@@ -208,7 +216,7 @@ def has_mixed_port_results(path: PathResult) -> bool:
     return 0 < len(failed_flows(path)) < len(path.expected_open_flows)
 
 
-def is_working(path: PathResult) -> bool:
+def is_path_working(path: PathResult) -> bool:
     """Return whether every port that the destination serves works. If it serves none, one reply is enough.
 
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
@@ -223,10 +231,10 @@ def is_working(path: PathResult) -> bool:
 
 def _path_findings(path: PathResult) -> list[Finding]:
     """Return the findings for one path: root causes first, then unexplained symptoms."""
-    has_passed = is_working(path)
+    has_passed = is_path_working(path)
     causes = list(_trace_findings(path, has_passed=has_passed))
     if not has_passed:
-        causes = _merge_unresponsive_router(causes)
+        causes = _merge_unresponsive_router_findings(causes)
     tests = list(_dns_and_quality_findings(path, causes))
     quality = [finding for finding in tests if finding.subject == QUALITY]
     # The probe bursts measure loss more accurately than the few probes of a port.
@@ -269,7 +277,7 @@ def _dns_and_quality_findings(path: PathResult, causes: Sequence[Finding]) -> It
     )
     for step in path.dns_and_quality_findings:
         if step.severity != OK and not (is_isolated and step.subject == "names"):
-            severity = WARNING if step.subject == "router" and is_working(path) else step.severity
+            severity = WARNING if step.subject == "router" and is_path_working(path) else step.severity
             yield replace(step, host=source_host, severity=severity)
 
 
@@ -291,7 +299,7 @@ def _attach_symptom(cause: Finding, symptom: Finding) -> Finding:
     )
 
 
-def _merge_unresponsive_router(causes: list[Finding]) -> list[Finding]:
+def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
     """Collapse the link failures caused by an unresponsive router into one finding about that router."""
     unresponsive = next(
         (finding for finding in causes if finding.has_code(codes.ROUTER_UNRESPONSIVE, codes.TRACE_HOST_UNREACHABLE)),

@@ -77,7 +77,7 @@ class PermanentNeighbour:
 
 
 @dataclass(frozen=True, slots=True)
-class NamespaceState:
+class NetnsPathFacts:
     """The state of a network namespace that affects packets to one address."""
 
     route: RouteLookup = field(default_factory=RouteLookup)
@@ -101,7 +101,7 @@ class BridgePort:
 
 
 @dataclass(frozen=True, slots=True)
-class HostNetwork:
+class HostNetnsFacts:
     """The state of the host's network namespace that affects container traffic."""
 
     rules: ListedRuleset = field(default_factory=ListedRuleset)
@@ -172,15 +172,15 @@ class SpoofedSource:
 
 
 @dataclass(frozen=True, slots=True)
-class BurstResult:
+class ProbeBurstResult:
     """The result of a probe burst: probe and reply counts for small, MTU-sized and back-to-back probes."""
 
-    small_probes: int = 0
+    small_probe_count: int = 0
     small_replies: int = 0
     large_probes: int = 0
     """The number of MTU-sized probes that were sent one at a time."""
     large_replies: int = 0
-    burst_probes: int = 0
+    back_to_back_probes: int = 0
     """The number of MTU-sized probes that were sent back to back."""
     burst_replies: int = 0
     rtt_s: float = 0.0
@@ -244,7 +244,7 @@ class DiskFacts:
 class HostFacts:
     """The kernel and process state of one host, which supplements the router's status report."""
 
-    network: HostNetwork = field(default_factory=HostNetwork)
+    network: HostNetnsFacts = field(default_factory=HostNetnsFacts)
     router: ProcessFacts | None = None
     sleeve: ProcessFacts | None = None
     disk: DiskFacts | None = None
@@ -260,7 +260,7 @@ class HostFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class SharedSettings:
+class ComparedRouterSettings:
     """The settings of one router that `weave check` compares between hosts."""
 
     vxlan_port: int

@@ -12,7 +12,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.config.settings import Settings
 from weave.errors import WeaveError
-from weave.features.diagnosis.facts import ArpReplies, ContainerFacts, HostFacts, SharedSettings, SpoofedSource
+from weave.features.diagnosis.facts import ArpReplies, ComparedRouterSettings, ContainerFacts, HostFacts, SpoofedSource
 from weave.features.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
@@ -27,8 +27,8 @@ from weave.features.diagnosis.findings.underlay import loss_cause_findings
 from weave.features.diagnosis.gather import frames, kernel
 from weave.features.diagnosis.gather.names import probe_upstream
 from weave.features.diagnosis.gather.process import find_process, read_disk, read_process
-from weave.features.diagnosis.gather.underlay import arp_scan, nic_macs, read_loss_causes, underlay_macs
-from weave.features.diagnosis.link_quality import LinkMeter
+from weave.features.diagnosis.gather.underlay import arp_scan, nic_macs, read_tc_and_xfrm_state, underlay_macs
+from weave.features.diagnosis.link_quality import LinkQualityMeter
 from weave.features.diagnosis.status import DnsStatus, RouterStatus
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.policy import NpcClient
@@ -63,7 +63,7 @@ class HostChecker:
         self._reader = reader
         self._policy = policy
         self._is_gateway = is_gateway
-        self._meter = LinkMeter(status)
+        self._meter = LinkQualityMeter(status)
         self._dropped = 0
         """The drop counter of the source guard at the last check."""
 
@@ -82,7 +82,7 @@ class HostChecker:
         async def check_host() -> None:
             try:
                 facts.append(await self._gather_facts_after_repair(status))
-                findings.extend(replace(warning, host=host) for warning in await self._policy.findings())
+                findings.extend(replace(warning, host=host) for warning in await self._policy.list_policy_findings())
                 containers.extend(await self._reader.read_containers())
             except WeaveError as exc:
                 findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
@@ -109,7 +109,7 @@ class HostChecker:
             finding for finding in mesh_findings(status, alive) if is_initiator or finding.subject in LOCAL_SUBJECTS
         ]
         findings += loss_cause_findings(
-            host, await trio.to_thread.run_sync(read_loss_causes, list(peer_underlay_ips(status)))
+            host, await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_underlay_ips(status)))
         )
         return [*findings, *link_findings(host, measured), *reported]
 
@@ -127,14 +127,14 @@ class HostChecker:
         hosts = {name: address for address, name in peer_underlay_ips(status).items() if name}
         return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
 
-    async def read_shared_settings(self, status: RouterStatus) -> SharedSettings:
+    async def read_shared_settings(self, status: RouterStatus) -> ComparedRouterSettings:
         """Return the settings that must match those of other hosts."""
         settings = self._settings
         macs = await trio.to_thread.run_sync(underlay_macs, list(peer_underlay_ips(status)))
         spare_macs = await trio.to_thread.run_sync(nic_macs)
         defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
         domain = "" if settings.no_dns else settings.dns_domain
-        return SharedSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
+        return ComparedRouterSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
 
     async def _gather_facts_after_repair(self, status: RouterStatus) -> HostFacts:
         """Read this host's state. If it shows drift that the router can repair, repair it and read the state again."""

@@ -18,7 +18,7 @@ from weave.api.findings import BROKEN, WARNING, Finding
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
 from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied
-from weave.features.diagnosis.prober import Prober
+from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import DirectionTrace, PathResult, ProbeResult, Trace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
@@ -48,7 +48,7 @@ class LanPathChecker:
         mesh: MeshService,
         calls: RpcChannel,
         paths: PathChecker,
-        prober: Prober,
+        prober: ContainerProber,
         tracer: Tracer,
         status: Callable[[], RouterStatus],
     ) -> None:
@@ -77,7 +77,7 @@ class LanPathChecker:
             send = partial(self._request_probes, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [
                 await send(flows[0]),
-                *await gather(send, [replace(flow, resolves_name=False) for flow in flows[1:]]),
+                *await gather(send, [replace(flow, includes_dns_lookup=False) for flow in flows[1:]]),
             ]
             if all(sent):
                 packets, sources = zip(*filter(None, sent), strict=True)
@@ -177,7 +177,7 @@ class LanPathChecker:
                 flow
                 if not is_owner
                 else replace(
-                    flow, forwarded_ip=backends[0].address if server and backends else None, frontend=frontend
+                    flow, forwarded_container_ip=backends[0].address if server and backends else None, frontend=frontend
                 ),
             )
             steps = [step for step in direction.steps if step.subject in (HOST_STEPS if is_owner else BACKEND_STEPS)]
@@ -203,7 +203,7 @@ class LanPathChecker:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
         request = {
             **messages.encode_request(
-                messages.TraceRequest(ingress.address, dst.address, flow, (ingress.arg, dst.display_name))
+                messages.TraceRequest(ingress.address, dst.address, flow, (ingress.user_argument, dst.display_name))
             ),
             "o": "lan",
         }

@@ -7,7 +7,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.api.report import LinkCode
-from weave.features.diagnosis.facts import BurstResult
+from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.gather.bursts import MAX_TARGETS, EchoBurst
 from weave.features.diagnosis.status import RouterStatus
 from weave.system.concurrency import gather
@@ -19,13 +19,13 @@ DEAD_LINK_DETECTION_S = 9.0
 POLL_S = 0.5
 
 
-class LinkMeter:
+class LinkQualityMeter:
     """Measures links, and measures again if a link changes its mode during the measurement."""
 
     def __init__(
         self,
         status: Callable[[], RouterStatus],
-        measure: Callable[..., Awaitable[Mapping[str, BurstResult]]] | None = None,
+        measure: Callable[..., Awaitable[Mapping[str, ProbeBurstResult]]] | None = None,
     ) -> None:
         self._status = status
         self._measure = measure or measure_links
@@ -34,7 +34,7 @@ class LinkMeter:
 
     async def measure(
         self, status: RouterStatus, *, is_initiator: bool
-    ) -> tuple[RouterStatus, Mapping[str, BurstResult]]:
+    ) -> tuple[RouterStatus, Mapping[str, ProbeBurstResult]]:
         """Return the router's status report at the time of the measurement, and the quality of each link."""
         bursts = await self._measure(status, is_initiator=is_initiator)
         if any(burst.is_flapping for burst in bursts.values()):
@@ -49,8 +49,8 @@ class LinkMeter:
         return status, bursts
 
     async def _remeasure_after_failover(
-        self, status: RouterStatus, bursts: Mapping[str, BurstResult], *, is_initiator: bool
-    ) -> tuple[RouterStatus, Mapping[str, BurstResult]]:
+        self, status: RouterStatus, bursts: Mapping[str, ProbeBurstResult], *, is_initiator: bool
+    ) -> tuple[RouterStatus, Mapping[str, ProbeBurstResult]]:
         """Wait for the router to switch unresponsive links to another transport, then measure the links again.
 
         If no link switches within `DEAD_LINK_DETECTION_S`, assume that the links work and that the peers block ICMP.
@@ -79,11 +79,11 @@ def _is_sleeve_starting(status: RouterStatus) -> bool:
     return any(LinkCode.SLEEVE_STARTING in link.condition_codes for link in status.links)
 
 
-async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[str, BurstResult]:
+async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[str, ProbeBurstResult]:
     """Measure the links to other hosts with probe bursts; return the results by the nickname of the host."""
     targets = choose_ping_targets(status, is_initiator=is_initiator)
 
-    async def measure(version: int) -> Mapping[IPAddress, BurstResult]:
+    async def measure(version: int) -> Mapping[IPAddress, ProbeBurstResult]:
         if addresses := [address for address in targets if address.version == version]:
             # If the host lacks this address family or cannot open sockets, the quality stays unknown.
             with suppress(OSError), closing(EchoBurst(addresses, status.bridge.mtu)) as burst:

@@ -23,10 +23,10 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports
-from weave.features.diagnosis.findings.names import expand_search_list, resolution_steps, resolver_file_steps
+from weave.features.diagnosis.findings.names import dns_resolution_steps, expand_search_list, resolver_file_steps
 from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.gather import kernel, names
-from weave.features.diagnosis.prober import Prober
+from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import DirectionTrace, PathResult, ProbeResult, Trace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
@@ -55,7 +55,7 @@ class PathChecker:
     def __init__(
         self,
         tracer: Tracer,
-        prober: Prober,
+        prober: ContainerProber,
         reader: KernelReader,
         calls: RpcChannel,
         status: Callable[[], RouterStatus],
@@ -92,7 +92,7 @@ class PathChecker:
         async def send(flow: Flow) -> tuple[list[ProbeResult], list[Finding]]:
             async with self.slots:
                 return await self._probe_flow(
-                    status, src, dst, replace(flow, resolves_name=flow.resolves_name and flow is flows[0])
+                    status, src, dst, replace(flow, includes_dns_lookup=flow.includes_dns_lookup and flow is flows[0])
                 )
 
         status = self._status()
@@ -152,12 +152,12 @@ class PathChecker:
         with trio.move_on_after(PORTS_S), suppress(WireError):
             peer = PeerName(endpoint.record.peer)
             response = await (
-                self.respond_with_ports(request) if endpoint.is_local else self._calls.call(peer, request)
+                self.report_listening_ports(request) if endpoint.is_local else self._calls.call(peer, request)
             )
             return _ports_to_flows(messages.decode_ports(response.get("l")))
         return None
 
-    async def respond_with_ports(self, request: Body) -> Mapping[str, Plain]:
+    async def report_listening_ports(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""
         endpoint = endpoint_at(self._status(), messages.decode_address(request.get("t")))
         if not endpoint.is_local:
@@ -178,7 +178,7 @@ class PathChecker:
         if src.is_local:
             return await self._probe_locally(status, src, dst, flow)
         peer, display_name = PeerName(src.record.peer), src.record.nickname
-        decoded = messages.TraceRequest(src.address, dst.address, flow, (src.arg, dst.arg))
+        decoded = messages.TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         request = {**messages.encode_request(decoded), "o": "path"}
         with trio.move_on_after(TIMEOUT_S):
             try:
@@ -202,7 +202,7 @@ class PathChecker:
             return steps
 
         async def resolve() -> list[Finding]:
-            if flow.resolves_name and not src.is_host and (name := _choose_dns_name(status, dst)):
+            if flow.includes_dns_lookup and not src.is_host and (name := _choose_dns_name(status, dst)):
                 with suppress(WeaveError):  # the probes report that the network namespace is unknown
                     return (await self.resolve_name(status, src, name, dst))[0]
             return []
@@ -231,7 +231,7 @@ class PathChecker:
         self, status: RouterStatus, src: TraceEndpoint, name: str, dst: TraceEndpoint | None = None
     ) -> tuple[list[Finding], list[IPAddress]]:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
-        dns, is_requested = status.dns, dst is None or name == dst.arg
+        dns, is_requested = status.dns, dst is None or name == dst.user_argument
         assert dns is not None, "without weave DNS, a destination has no name"
         full = name_variants(dns, name)
         files = await trio.to_thread.run_sync(names.find_resolver_files, self._reader.namespace_of(src), [name, *full])
@@ -256,7 +256,7 @@ class PathChecker:
         weave_dns = [*map(str, status.bridge.ips), *dns.shared_ips]
         upstream = () if dst else dns.upstream_servers
         has_servfail = any(response.failure == "SERVFAIL" for response in responses)
-        steps = resolution_steps(
+        steps = dns_resolution_steps(
             src.display_name,
             name,
             files.resolv_conf,
@@ -328,9 +328,12 @@ def _choose_dns_name(status: RouterStatus, endpoint: TraceEndpoint) -> str:
     if dns is None:
         return ""
     registered = [record.hostname.rstrip(".") for record in dns.records if record.ip == str(endpoint.address)]
-    if any(endpoint.arg.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower()) for name in registered):
-        return endpoint.arg
+    if any(
+        endpoint.user_argument.lower().rstrip(".") in (name.lower(), name.partition(".")[0].lower())
+        for name in registered
+    ):
+        return endpoint.user_argument
     if registered:
         return registered[0]
-    is_name = not (is_address(endpoint.arg) or "/" in endpoint.arg or ":" in endpoint.arg)
-    return endpoint.arg if is_name else ""
+    is_name = not (is_address(endpoint.user_argument) or "/" in endpoint.user_argument or ":" in endpoint.user_argument)
+    return endpoint.user_argument if is_name else ""

@@ -23,13 +23,13 @@ from weave.addresses import IPAddress, is_address
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import Finding
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.conclusion import QUALITY
-from weave.features.diagnosis.facts import BurstResult
+from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip
 from weave.features.diagnosis.findings.packets import (
     ANSWERED,
@@ -86,7 +86,7 @@ TRANSPORTS = ("tcp", "udp", "icmp")
 NatTarget = tuple[IPAddress, int]
 
 
-class Capture(NamedTuple):
+class ProbeCapture(NamedTuple):
     """A packet capture for another router."""
 
     counter: PacketCounter
@@ -95,7 +95,7 @@ class Capture(NamedTuple):
     """The TCP or UDP probes whose conntrack entries show a DNAT."""
 
 
-class ProbeRun(NamedTuple):
+class ProbeObservations(NamedTuple):
     """What both hosts observed of one set of probes."""
 
     outcomes: list[ProbeOutcome]
@@ -120,10 +120,10 @@ class CaptureServer:
         self._reader = reader
         self._status = status
         self._devices = devices
-        self._counters: dict[int, Capture] = {}
+        self._counters: dict[int, ProbeCapture] = {}
         self._number = 0
 
-    def hop_devices(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[CapturePoint, str]:
+    def capture_points_in_order(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[CapturePoint, str]:
         """Return the local interfaces that a probe passes, in order."""
         port = self._reader.capture_point(endpoint)
         tunnels = {CapturePoint(HopKind.TUNNEL, device): device for device in self._devices}
@@ -154,7 +154,7 @@ class CaptureServer:
                 replace(probe, source=endpoint.address), {CapturePoint(HopKind.EGRESS_IP, str(endpoint.address)): ""}
             )
             if is_egress
-            else PacketCounter(probe, self.hop_devices(endpoint, is_first=False))
+            else PacketCounter(probe, self.capture_points_in_order(endpoint, is_first=False))
         )
         self._number += 1
         port, protocol = expect_int(request.get("n", 0), "a port", high=MAX_PORT), kernel.PROTOCOLS.get(probe.protocol)
@@ -163,7 +163,7 @@ class CaptureServer:
             for mark in probe.probe_ids
             if protocol and endpoint.is_local and not endpoint.is_host
         ]
-        self._counters[self._number] = Capture(counter, trio.current_time() + CAPTURE_S, connections)
+        self._counters[self._number] = ProbeCapture(counter, trio.current_time() + CAPTURE_S, connections)
         return {
             "w": self._number,
             "u": 0 if is_egress else kernel.device_mtus().get(self._reader.bridge_port_of(endpoint), 0),
@@ -175,7 +175,7 @@ class CaptureServer:
         if capture is None:
             raise WireError("the packet capture does not exist or has expired")
         with closing(capture.counter):
-            hops = capture.counter.count_hops("")
+            hops = capture.counter.counts_per_hop("")
         target = _find_dnat_target(capture.connections) if hops and not hops[-1].probe_count else None
         return {"c": [*map(encode_hop_counters, hops)], "d": None if target is None else [target[0].packed, target[1]]}
 
@@ -183,7 +183,7 @@ class CaptureServer:
         """Close expired captures until cancelled."""
         try:
             while True:
-                await sleep_aligned(CAPTURE_S)
+                await sleep_aligned_to_second(CAPTURE_S)
                 for number, capture in list(self._counters.items()):
                     if capture.expires_at < trio.current_time():
                         capture.counter.close()
@@ -193,7 +193,7 @@ class CaptureServer:
                 capture.counter.close()
 
 
-class Prober:
+class ContainerProber:
     """Sends probes from local containers, for the local API and for other routers."""
 
     def __init__(
@@ -213,15 +213,15 @@ class Prober:
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> tuple[ProbeResult, list[Finding]]:
         """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
-        source = src.address if is_address(src.arg) and dst.record is not None else None
+        source = src.address if is_address(src.user_argument) and dst.record is not None else None
         if dst.record is None and dst.virtual_server is None:  # the address may be in a joined cluster
             located = self._components.find_endpoint(dst.address)
             dst = replace(dst, record=None if located is None else parse_endpoint(located))
         hop_devices, watched = await self._choose_capture_points(status, src, dst)
 
-        async def send(padding: int = 0) -> ProbeRun:
+        async def send(padding: int = 0) -> ProbeObservations:
             job = partial(
-                open_probes, flow.transport, dst.address, flow.port, source, is_load_balanced=dst.is_load_balanced
+                open_probes, flow.probe_protocol, dst.address, flow.port, source, is_load_balanced=dst.is_load_balanced
             )
             return await self._send_and_capture_probes(
                 await self._reader.run_in_endpoint_netns(src, job), flow, src, watched, hop_devices, padding=padding
@@ -249,7 +249,7 @@ class Prober:
     ) -> tuple[dict[CapturePoint, str], TraceEndpoint | None]:
         """Return the local interfaces at which probes are counted, and the endpoint whose host also counts them."""
         if dst.record is not None and not dst.is_local:
-            return self._captures.hop_devices(src, is_first=True), dst
+            return self._captures.capture_points_in_order(src, is_first=True), dst
         hop_devices = self._reader.capture_point(src)
         if dst.virtual_server is None:  # a service's backends are probed one by one
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
@@ -262,7 +262,7 @@ class Prober:
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
 
     async def _find_foreign_nat(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, sent: ProbeRun
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, sent: ProbeObservations
     ) -> Finding | None:
         """Return a verdict if another machine than `dst` answered the probes, because of another program's NAT rule."""
         if status.dns is not None and str(dst.address) in status.dns.shared_ips:
@@ -293,7 +293,7 @@ class Prober:
         dst: TraceEndpoint,
         source: IPAddress | None,
         mtu: int,
-        send_padded: Callable[[int], Awaitable[ProbeRun]],
+        send_padded: Callable[[int], Awaitable[ProbeObservations]],
     ) -> list[Finding]:
         """Measure loss, latency and the path MTU with bursts of pings."""
         quality = await self._measure_burst(src, dst, source, mtu)
@@ -334,7 +334,7 @@ class Prober:
 
     async def _measure_burst(
         self, src: TraceEndpoint, dst: TraceEndpoint, source: IPAddress | None, mtu: int
-    ) -> BurstResult:
+    ) -> ProbeBurstResult:
         with closing(
             await self._reader.run_in_endpoint_netns(src, partial(EchoBurst, [dst.address], mtu, source))
         ) as burst:
@@ -361,9 +361,9 @@ class Prober:
             route = kernel.find_route(EXTERNAL[dst.address.version])
         if route.source is None or route.device == "lo" or (ingress.is_host and route.gateway and not is_overlay):
             return None
-        if flow.resolves_name:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
+        if flow.includes_dns_lookup:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
             await trio.to_thread.run_sync(run_command, "ip", "neighbour", "flush", "to", str(dst.address))
-        attempts = open_probes(flow.transport, dst.address, flow.port, is_load_balanced=dst.is_load_balanced)
+        attempts = open_probes(flow.probe_protocol, dst.address, flow.port, is_load_balanced=dst.is_load_balanced)
         for attempt in attempts:
             attempt.bypass_load_balancer(route.device if is_overlay else "")
         outcomes, hops, *_ = await self._send_and_capture_probes(
@@ -387,7 +387,7 @@ class Prober:
             packets = replace(packets, verdict=fault)
         elif (
             size
-            and flow.resolves_name
+            and flow.includes_dns_lookup
             and not is_overlay
             and await trio.to_thread.run_sync(
                 are_large_segments_answered, route.source, dst.address, flow.port, size, LAN_PROBE
@@ -409,14 +409,14 @@ class Prober:
         *,
         padding: int = 0,
         is_reply_filtered: bool = False,
-    ) -> ProbeRun:
-        """Send probes and close their sockets. Count them on the local `hop_devices` and on `watched`'s host.
+    ) -> ProbeObservations:
+        """Send probes and close their sockets. Count them at the local capture points and on `watched`'s host.
 
         With `is_reply_filtered`, a captured reply decides the outcome: rp_filter drops a reply from the container range
         that arrives from the LAN.
         """
         probe = ProbeFilter(
-            flow.transport, src.address, attempts[0].destination, tuple(attempt.mark for attempt in attempts)
+            flow.probe_protocol, src.address, attempts[0].destination, tuple(attempt.mark for attempt in attempts)
         )
         with ExitStack() as stack:
             for attempt in attempts:
@@ -424,7 +424,7 @@ class Prober:
             counter = stack.enter_context(closing(PacketCounter(probe, hop_devices)))
             capture, mtu = await self._start_capture(watched, probe, flow.port) if watched else (None, 0)
             outcomes = await _send_probes(attempts, padding)
-            here = _omit_idle_tunnel_hops(counter.count_hops(src.host))
+            here = _omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
         is_refused = {*counter.answers.values()} == {REFUSED} and not any(outcome.status for outcome in outcomes)
         if is_reply_filtered or (is_refused and flow.is_explicit_port):
@@ -435,7 +435,7 @@ class Prober:
         remote, target = (
             ([], None) if watched is None or capture is None else await self._finish_capture(watched, capture)
         )
-        return ProbeRun(outcomes, [*here, *remote], mtu, target)
+        return ProbeObservations(outcomes, [*here, *remote], mtu, target)
 
     async def _start_capture(self, dst: TraceEndpoint, probe: ProbeFilter, port: int) -> tuple[int | None, int]:
         """Ask `dst`'s router to count probes. Return (capture id, `dst`'s bridge port MTU); (None, 0) on error."""
@@ -461,7 +461,7 @@ class Prober:
             rows = expect_list(body.get("c"), "hops", max_len=MAX_COUNTED_HOPS)
             hops = [decode_hop([dst.host, *expect_list(row, "a count", size=3)]) for row in rows]
             veth = CapturePoint(HopKind.VETH, dst.display_name)  # the remote router knows only the address
-            hops = [replace(hop, point=veth) if hop.point.kind is HopKind.VETH else hop for hop in hops]
+            hops = [replace(hop, capture_point=veth) if hop.capture_point.kind is HopKind.VETH else hop for hop in hops]
             address, port = expect_list(body.get("d") or [None, 0], "a NAT target", size=2)
             target = None if address is None else (decode_address(address), expect_int(port, "a port", high=MAX_PORT))
             return _omit_idle_tunnel_hops(hops), target
@@ -475,7 +475,11 @@ class Prober:
 
 
 async def _explain_large_ping_loss(
-    loss: Finding, src: TraceEndpoint, dst: TraceEndpoint, mtu: int, send_padded: Callable[[int], Awaitable[ProbeRun]]
+    loss: Finding,
+    src: TraceEndpoint,
+    dst: TraceEndpoint,
+    mtu: int,
+    send_padded: Callable[[int], Awaitable[ProbeObservations]],
 ) -> Finding:
     """Find out whether the replies are lost, which TCP probes do not test, or an external server filters by size."""
     sizes = [mtu] if dst.record is not None else [mtu, min(mtu, SMALLEST_PATH_MTU)]
@@ -484,7 +488,7 @@ async def _explain_large_ping_loss(
     if large.hops and large.hops[-1].reply_count and not any(outcome.status for outcome in large.outcomes):
         return codes.LARGE_REPLIES_LOST.finding(destination=dst.display_name, source=src.display_name)
     if dst.record is None and not any(outcome.status == ANSWERED for outcome in smallest.outcomes):
-        return codes.LARGE_REPLIES_NOT_TESTED.finding(target=dst.arg, evidence=loss.evidence)
+        return codes.LARGE_REPLIES_NOT_TESTED.finding(target=dst.user_argument, evidence=loss.evidence)
     return loss
 
 
@@ -525,7 +529,7 @@ def _summarise_probes(
 
 def _omit_idle_tunnel_hops(hops: Sequence[Hop]) -> list[Hop]:
     """Omit the tunnel interfaces of a host that saw no packet. If no tunnel saw a packet, keep the first tunnel."""
-    tunnels = [hop for hop in hops if hop.point.kind is HopKind.TUNNEL]
+    tunnels = [hop for hop in hops if hop.capture_point.kind is HopKind.TUNNEL]
     used = [hop for hop in tunnels if hop.probe_count or hop.reply_count] or tunnels[:1]
     return [hop for hop in hops if hop in used or hop not in tunnels]
 

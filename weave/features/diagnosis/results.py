@@ -47,12 +47,12 @@ class Hop:
     """The number of probes and replies that were captured at one interface on the path."""
 
     host: str
-    point: CapturePoint
+    capture_point: CapturePoint
     probe_count: int
     reply_count: int
 
     def __str__(self) -> str:
-        return f"{self.point} on {self.host}"
+        return f"{self.capture_point} on {self.host}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class ProbeResult:
     @property
     def is_proxied(self) -> bool:
         """Return whether the HTTP proxy answered the probes."""
-        return any(hop.point == HTTP_PROXY_PORT for hop in self.hops)
+        return any(hop.capture_point == HTTP_PROXY_PORT for hop in self.hops)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +120,7 @@ class CheckResult:
     checked_hosts: Sequence[str]
     summary: str = ""
     unresponsive_hosts: Sequence[str] = ()
-    paths: Sequence[PathResult] = ()
+    path_results: Sequence[PathResult] = ()
     is_unreachable: bool = False
     """A probed path fails, and `summary` says which."""
 
@@ -142,7 +142,7 @@ def trace_to_json(trace: Trace) -> TraceReport:
     }
 
 
-def check_to_json(result: CheckResult) -> CheckReport:
+def check_result_to_json(result: CheckResult) -> CheckReport:
     """Render the result of a check for the API."""
     return {
         "Verdict": _verdict_to_json(result),
@@ -150,14 +150,14 @@ def check_to_json(result: CheckResult) -> CheckReport:
         "Hosts": list(result.checked_hosts),
         "Silent": list(result.unresponsive_hosts),
         "Summary": result.summary,
-        "Paths": [*map(_path_to_json, result.paths)],
+        "Paths": [*map(_path_to_json, result.path_results)],
     }
 
 
 def _verdict_to_json(result: CheckResult) -> VerdictReport:
     severities = [finding.severity for finding in result.findings]
     verdict = build_verdict(severities, result.checked_hosts, result.unresponsive_hosts, result.summary)
-    if result.errors and result.paths:
+    if result.errors and result.path_results:
         verdict["Text"] = result.summary if result.is_unreachable else f"{result.summary}, with {verdict['Text']}"
     return verdict
 
@@ -178,7 +178,7 @@ def _probes_to_json(result: ProbeResult) -> ProbeResultReport:
         "Answered": result.answered,
         "RTTms": result.rtt_ms,
         "Hops": [
-            {"Host": hop.host, "Place": str(hop.point), "There": hop.probe_count, "Back": hop.reply_count}
+            {"Host": hop.host, "Place": str(hop.capture_point), "There": hop.probe_count, "Back": hop.reply_count}
             for hop in result.hops
         ],
         "Verdict": step_to_json(result.verdict),

@@ -23,7 +23,7 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Checker, Flows
 from weave.features.diagnosis.host_check import HostChecker
-from weave.features.diagnosis.results import CheckResult, check_to_json, trace_to_json
+from weave.features.diagnosis.results import CheckResult, check_result_to_json, trace_to_json
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
@@ -58,7 +58,7 @@ class DiagnosisService:
         reader = KernelReader(settings, datapath, containers, status)
         self._policy = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
-        tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnels.values(), DIRECT_DEVICE)
+        tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
         self.checker = Checker(
             settings,
             mesh=mesh,
@@ -89,7 +89,7 @@ class DiagnosisService:
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
-        self._status.expire()
+        self._status.invalidate()
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         status = self._status()
         flow = backend_flow(status, destination, parse_flow(port))
@@ -106,7 +106,7 @@ class DiagnosisService:
         self._finding_counts.update(
             (finding.code if finding.code in known else UNCLASSIFIED, finding.severity) for finding in result.findings
         )
-        return check_to_json(result)
+        return check_result_to_json(result)
 
     def metrics(self) -> list[Sample]:
         """Return the number of findings that checks on this host have reported, by code and severity."""
@@ -124,7 +124,7 @@ class DiagnosisService:
     async def _run_check(
         self, source: str | None, destination: str | None, port: str | None, *, repair: bool
     ) -> CheckResult:
-        self._status.expire()
+        self._status.invalidate()
         if source is None and destination is None:
             return await self.checker.check_all_hosts()
         if source is None or destination is None:

@@ -187,10 +187,10 @@ class RingEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class Consensus:
+class IpamConsensusStatus:
     """The progress of the initial IPAM consensus."""
 
-    known_routers: int
+    known_router_count: int
     quorum: int
 
 
@@ -202,7 +202,7 @@ class IpamStatus:
     message: str
     range: IPNetwork
     default_subnet: str
-    consensus: Consensus | None
+    consensus: IpamConsensusStatus | None
     ring: Sequence[RingEntry]
     owners: Sequence[RangeOwner]
     pending_subnets: Sequence[str]
@@ -319,8 +319,8 @@ def parse_ipam(ipam: IpamReport) -> IpamStatus:
     )
 
 
-def _parse_consensus(paxos: PaxosReport | None) -> Consensus | None:
-    return None if paxos is None else Consensus(paxos["KnownNodes"], paxos["Quorum"])
+def _parse_consensus(paxos: PaxosReport | None) -> IpamConsensusStatus | None:
+    return None if paxos is None else IpamConsensusStatus(paxos["KnownNodes"], paxos["Quorum"])
 
 
 def _parse_peer(row: PeerReport, local_name: str) -> Peer:

@@ -28,7 +28,7 @@ from weave.system.concurrency import gather
 MAX_ADDRESSES = 32
 DEADLINE_S = 16.0
 """Less than the time for which a router waits for the findings of another host."""
-QUICK_PING = replace(PING, is_explicit_port=False, resolves_name=False)
+QUICK_PING = replace(PING, is_explicit_port=False, includes_dns_lookup=False)
 """Three echo requests, without a probe burst."""
 INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_IN_OTHER_SUBNET, codes.SUBNET_ISOLATED)
 """The faults that apply only to the sender of the probes, and that weave enforces on purpose."""
@@ -58,7 +58,7 @@ async def probe_vips_and_egress_ips(
                 if (
                     dst.virtual_server is None and result.errors
                 ):  # the gateway may answer ping only from known addresses
-                    result = await check(src, dst, replace(ANY_FLOW, resolves_name=False))
+                    result = await check(src, dst, replace(ANY_FLOW, includes_dns_lookup=False))
             except WeaveError as exc:
                 return [codes.ADDRESS_NOT_TESTED.finding(host, target=what, error=exc)]
             return find_first_path_fault(result, what)
@@ -94,7 +94,7 @@ async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpo
     """Return whether the default gateway answers this host's ping. If not, pings from containers prove nothing."""
     if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
         return False
-    return any(probes.answered for probes in (await check(bridge, gateway, QUICK_PING)).paths[0].probes)
+    return any(probes.answered for probes in (await check(bridge, gateway, QUICK_PING)).path_results[0].probes)
 
 
 def _egress_paths(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
@@ -135,5 +135,5 @@ def _shares_subnet(status: RouterStatus, bridge: TraceEndpoint, server: VirtualS
 
 def _is_dropped_at_source(result: CheckResult) -> bool:
     """Return whether no probe left its sender, whose own firewall may allow only some outbound traffic."""
-    verdicts = [probes.verdict for path in result.paths for probes in path.probes]
+    verdicts = [probes.verdict for path in result.path_results for probes in path.probes]
     return bool(verdicts) and all(verdict.has_code(*STOPPED_IN_SENDER) for verdict in verdicts)

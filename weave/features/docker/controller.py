@@ -12,7 +12,7 @@ from weave.addresses import IPInterface
 from weave.api import codes
 from weave.api.server.app import ApiStatistics
 from weave.api.server.serve import serve_app
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
@@ -20,7 +20,7 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.controller import Networks
 from weave.errors import WeaveError
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.aliases import DRIVER, link_legacy_names, socket_path
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import DockerIpamDriver
@@ -29,15 +29,15 @@ from weave.features.docker.driver.protocol import build_plugin
 from weave.features.docker.engine import DockerEngine
 from weave.features.docker.events import EventWatcher
 from weave.features.docker.extra_networks import SecondaryNetworks
-from weave.features.docker.forward_policy import ForwardPolicy
+from weave.features.docker.forward_policy import ForwardChainPolicy
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.health import DockerHealth
 from weave.features.docker.late_start import start_failed_containers
 from weave.features.docker.names import DockerNames
-from weave.features.docker.reattach import Reattacher
+from weave.features.docker.reattach import ContainerReattacher
 from weave.features.docker.removal import remove_networks
-from weave.features.docker.service_labels import DefineService, ServiceLabels
-from weave.features.networks.controller import SecondaryInterfaces
+from weave.features.docker.service_labels import DefineService, ServiceLabelController
+from weave.features.networks.controller import SecondaryInterfaceController
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
@@ -57,17 +57,17 @@ class DockerService:
     """Owns the driver and the controllers that react to Docker's events."""
 
     api_socket: Path
-    daemon: Daemon
+    daemon: DockerDaemon
     driver: DockerDriver
-    names: DockerNames
-    reattacher: Reattacher
+    dns_names: DockerNames
+    reattacher: ContainerReattacher
     secondary_networks: SecondaryNetworks
-    service_labels: ServiceLabels
+    service_labels: ServiceLabelController
     watcher: EventWatcher
     addresses: DockerIpamDriver
     networks: Networks
     hairpin: HairpinRule
-    forward_policy: ForwardPolicy
+    forward_policy: ForwardChainPolicy
 
     @property
     def component(self) -> Component:
@@ -98,7 +98,7 @@ class DockerService:
             await self.forward_policy.set_drop_before_docker_starts()
         task_status.started()
         while not plugins.parent.is_dir():
-            await sleep_aligned(POLL_INTERVAL_S)
+            await sleep_aligned_to_second(POLL_INTERVAL_S)
         late_start = Reconciler(
             "docker-start",
             self._start_failed_containers,
@@ -110,20 +110,20 @@ class DockerService:
 
         self.watcher.on_connected.subscribe(
             trigger_late_start,
-            self.names.refresh_all,
+            self.dns_names.refresh_all,
             self.reattacher.attach_all,
             self.secondary_networks.connect_labelled_containers,
             self.service_labels.define_labelled_services,
-            self.hairpin.docker_started,
+            self.hairpin.recheck_after_docker_restart,
         )
         self.watcher.on_event.subscribe(
-            self.names.handle_event,
+            self.dns_names.handle_event,
             self.reattacher.handle_event,
             self.secondary_networks.handle_event,
             self.service_labels.handle_event,
         )
         async with trio.open_nursery() as nursery:
-            for task in (self.names.run, self.driver.run, late_start.run, self.watcher.run):
+            for task in (self.dns_names.run, self.driver.run, late_start.run, self.watcher.run):
                 await nursery.start(task)
             path = socket_path(plugins, DRIVER)
             try:
@@ -151,7 +151,7 @@ def build_docker_service(
     containers: Containers,
     name_registrar: NameRegistrar,
     networks: Networks,
-    secondary_interfaces: SecondaryInterfaces,
+    secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
 ) -> DockerService:
@@ -159,7 +159,7 @@ def build_docker_service(
     engine = DockerEngine(api_socket)
     watcher = EventWatcher(engine)
     hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
-    daemon = Daemon(engine, lambda: watcher.is_connected)
+    daemon = DockerDaemon(engine, lambda: watcher.is_connected)
     names = DockerNames(engine, containers, name_registrar, networks.dns_views)
     addresses = DockerIpamDriver(
         address_manager=address_manager,
@@ -167,8 +167,8 @@ def build_docker_service(
         daemon=daemon,
         in_use=lambda: [address.ip for attachment in containers.attachments() for address in attachment.addresses],
     )
-    policy = ForwardPolicy(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
-    watcher.on_connected.subscribe(policy.docker_started, networks.isolation.isolate)
+    policy = ForwardChainPolicy(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
+    watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.isolate)
     health = DockerHealth(engine, networks)
     watcher.on_connected.subscribe(health.resync)
     watcher.on_event.subscribe(health.handle_event)
@@ -192,9 +192,9 @@ def build_docker_service(
         daemon,
         driver,
         names,
-        Reattacher(store, engine, containers, datapath),
+        ContainerReattacher(store, engine, containers, datapath),
         secondary_networks,
-        ServiceLabels(engine, containers, define_service),
+        ServiceLabelController(engine, containers, define_service),
         watcher,
         addresses,
         networks,

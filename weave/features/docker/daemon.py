@@ -16,7 +16,7 @@ import trio
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.driver.aliases import NAMES
-from weave.features.docker.engine import DockerEngine, JoiningContainer, translate_parse_errors
+from weave.features.docker.engine import ConnectingContainer, DockerEngine, translate_parse_errors
 from weave.hooks import Hook
 
 TIMEOUT_S = 1.0
@@ -119,7 +119,7 @@ UNIQUE_LOCAL = DefaultAddressPool(parse_network("fd00::/8"), 64)
 """The pool for IPv6 subnets in newer versions of Docker."""
 
 
-class Daemon:
+class DockerDaemon:
     """Queries one Docker daemon."""
 
     def __init__(self, engine: DockerEngine, is_serving: Callable[[], bool] = lambda: True) -> None:
@@ -159,7 +159,7 @@ class Daemon:
         if self._is_unresponsive and await self._ping():
             self._is_unresponsive = False
 
-    async def wait_responsive(self) -> None:
+    async def wait_until_responsive(self) -> None:
         """Wait until Docker responds."""
         while self._is_unresponsive:  # noqa: ASYNC110 - there is no event for the start of Docker
             await trio.sleep(UNRESPONSIVE_INTERVAL_S)
@@ -211,7 +211,7 @@ class Daemon:
         with translate_parse_errors("containers"):
             return None if not isinstance(listed, list) else [_read_container(entry) for entry in listed]
 
-    async def find_joining_container(self, network: str, endpoint: str) -> JoiningContainer | None:
+    async def find_joining_container(self, network: str, endpoint: str) -> ConnectingContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
 
         Unlike other queries, this query pings Docker even while Docker is marked as unresponsive, because that mark can

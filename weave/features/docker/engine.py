@@ -32,7 +32,7 @@ class NoSuchObject(EnvironmentFailure):
 
 
 @dataclass(frozen=True, slots=True)
-class JoiningContainer:
+class ConnectingContainer:
     """A container that Docker is connecting to a network."""
 
     container: str
@@ -56,7 +56,7 @@ class DockerEngine:
         self.pid = 0
         """The process id of the daemon; 0 before the first request."""
 
-    async def find_endpoint(self, network: str, endpoint: str) -> JoiningContainer:
+    async def find_endpoint(self, network: str, endpoint: str) -> ConnectingContainer:
         """Return the container that Docker is connecting to a network."""
         description = await self.inspect("networks", network)
         with translate_parse_errors(f"network {network[:12]}"):
@@ -73,7 +73,7 @@ class DockerEngine:
         if not isinstance(listed, list) or len(listed) != 1:
             raise EnvironmentFailure(f"Docker has no container named {name}")
         with translate_parse_errors(f"container {name}"):
-            return JoiningContainer(
+            return ConnectingContainer(
                 container=str(listed[0]["Id"]),
                 name=name,
                 labels=dict(listed[0].get("Labels") or {}),

@@ -18,7 +18,7 @@ import h11
 import trio
 
 from weave.api.http1 import request_path
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.docker.engine import DEADLINE_S, DockerEngine, translate_parse_errors
 from weave.hooks import AsyncHook
@@ -67,7 +67,7 @@ class EventWatcher:
             except EnvironmentFailure as exc:
                 log.debug("cannot watch Docker events; retrying", extra=fields(reason=exc))
             self.is_connected = False
-            await sleep_aligned(RETRY_S)
+            await sleep_aligned_to_second(RETRY_S)
 
     async def _watch(self) -> None:
         version = await self._engine.version()

@@ -30,8 +30,8 @@ from weave.features.docker.engine import (
 )
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.reattach import DOCKER_ID, Key
-from weave.features.networks.controller import SecondaryInterfaces
-from weave.features.networks.records import AttachTarget, SecondaryInterfaceRecord
+from weave.features.networks.controller import SecondaryInterfaceController
+from weave.features.networks.records import SecondaryInterfaceRecord, SecondaryInterfaceTarget
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -45,7 +45,11 @@ class SecondaryNetworks:
     """Creates the secondary interfaces of Docker containers whenever they start."""
 
     def __init__(
-        self, store: Store, engine: DockerEngine, secondary_interfaces: SecondaryInterfaces, directory: Path = DIRECTORY
+        self,
+        store: Store,
+        engine: DockerEngine,
+        secondary_interfaces: SecondaryInterfaceController,
+        directory: Path = DIRECTORY,
     ) -> None:
         """`directory` contains the CNI configurations of the networks."""
         self._store = store
@@ -102,7 +106,7 @@ class SecondaryNetworks:
             process = int(description["State"]["Pid"])
         if not process or not (label or stored):
             return None
-        place = AttachTarget(container, f"/proc/{process}/ns/net")
+        place = SecondaryInterfaceTarget(container, f"/proc/{process}/ns/net")
         try:
             desired = [*stored, *self._label_to_interfaces(str(label))]
             present = {record.key for record in self._secondary_interfaces.records() if not record.is_netns_deleted}

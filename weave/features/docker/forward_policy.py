@@ -15,7 +15,7 @@ from weave.logs import fields
 log = logging.getLogger("weave.docker")
 
 
-class ForwardPolicy:
+class ForwardChainPolicy:
     """Sets the policy of the iptables FORWARD chain on behalf of Docker.
 
     Once Docker has started, the policy is never set again, so that an operator's later change is kept.
@@ -37,7 +37,7 @@ class ForwardPolicy:
         except EnvironmentFailure as exc:
             log.warning("cannot set the iptables FORWARD policy to DROP before Docker starts", extra=fields(reason=exc))
 
-    async def docker_started(self) -> None:
+    async def on_docker_started(self) -> None:
         """Set the FORWARD policy to DROP if Docker manages iptables; otherwise undo this router's earlier DROP.
 
         Raise `EnvironmentFailure` if iptables fails.

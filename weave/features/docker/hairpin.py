@@ -63,7 +63,7 @@ class HairpinRule:
                     extra=fields(reason=exc),
                 )
 
-    async def docker_started(self) -> None:
+    async def recheck_after_docker_restart(self) -> None:
         """Recheck the hairpin rule after Docker restarts, because its settings or the firewall may have changed."""
         if self._is_checked:
             self._is_checked = False

@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable
 
 from weave.errors import EnvironmentFailure
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.aliases import NAMES
 from weave.features.docker.driver.ipam import DEFERRED
 from weave.features.docker.engine import START_DEADLINE_S, DockerEngine, NoSuchObject, translate_parse_errors
@@ -28,13 +28,13 @@ DEPENDENCY_FAILED = re.compile(r"non[ -]running container")
 """Matches the error of a container that links to a stopped container, or shares its namespaces."""
 
 
-async def start_failed_containers(daemon: Daemon, expect: Callable[[str], None] = lambda _: None) -> None:
+async def start_failed_containers(daemon: DockerDaemon, expect: Callable[[str], None] = lambda _: None) -> None:
     """Start the containers that failed at boot because of the weave driver, and then their dependents.
 
     `expect` is called with the name of each container before it starts, and with an empty name afterwards. Raise
     `EnvironmentFailure` if Docker does not respond, so that the caller retries.
     """
-    await daemon.wait_responsive()
+    await daemon.wait_until_responsive()
     listed = await daemon.list_networks()
     if listed is None:
         raise EnvironmentFailure("cannot list the weave networks: Docker does not respond")

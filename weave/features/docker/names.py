@@ -110,7 +110,7 @@ class DockerNames:
             )
             for fqdn in sorted(set(row.fqdns) - set(desired)):
                 for address in row.addresses:
-                    await self.containers.forget_names(container, fqdn, address.ip)
+                    await self.containers.remove_stored_dns_names(container, fqdn, address.ip)
                     await self.name_registrar.remove(container, fqdn, address.ip)
 
     def _list_attachments(self) -> list[ContainerAttachment]:

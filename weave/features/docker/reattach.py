@@ -43,7 +43,7 @@ Key = tuple[str, str]
 """The key of a stored attach request: container id and interface name."""
 
 
-class Reattacher:
+class ContainerReattacher:
     """Stores attach requests, and replays them whenever their containers start."""
 
     def __init__(self, store: Store, engine: DockerEngine, containers: Containers, datapath: Datapath) -> None:
@@ -79,7 +79,7 @@ class Reattacher:
     async def handle_detach(self, container: str) -> None:
         """Update a container's stored attach requests after some of its interfaces or addresses were removed."""
         present = {attachment_key(row): row for row in self._containers.attachments()}
-        for key, spec in self._list_specs(container):
+        for key, spec in self._list_attach_specs(container):
             if key not in present:
                 await self._delete_spec(key)
             elif len(present[key].addresses) != len(spec.requests):
@@ -90,7 +90,7 @@ class Reattacher:
         if event.kind == "start":
             await self._reattach_container(event.container)
         elif event.kind == "destroy":
-            for key, _ in self._list_specs(event.container):
+            for key, _ in self._list_attach_specs(event.container):
                 await self._delete_spec(key)
 
     async def attach_all(self) -> None:
@@ -102,7 +102,7 @@ class Reattacher:
             await self._reattach_container(container)
 
     async def _reattach_container(self, container: str) -> None:
-        for key, spec in self._list_specs(container):
+        for key, spec in self._list_attach_specs(container):
             try:
                 description = await self._engine.inspect("containers", container, "json")
             except NoSuchObject:
@@ -137,7 +137,7 @@ class Reattacher:
                 await self.handle_attach(spec, done)
                 return
 
-    def _list_specs(self, container: str) -> list[tuple[Key, AttachSpec]]:
+    def _list_attach_specs(self, container: str) -> list[tuple[Key, AttachSpec]]:
         return [(key, self._stored[key]) for key in sorted(self._stored) if key[0] == container]
 
     async def _store_spec(self, spec: AttachSpec) -> None:

@@ -6,11 +6,11 @@ Docker cannot remove a network without its driver, and waits for the missing dri
 from weave.api.errors import Conflict
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.errors import EnvironmentFailure
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.engine import START_DEADLINE_S
 
 
-async def remove_networks(daemon: Daemon, networks: NetworkRegistry, *, force: bool) -> list[str]:
+async def remove_networks(daemon: DockerDaemon, networks: NetworkRegistry, *, force: bool) -> list[str]:
     """Remove all networks of the weave driver, and return messages that describe the result to the user.
 
     Without `force`, raise `Conflict` and remove nothing if a container uses a network or Docker does not respond.
@@ -37,7 +37,7 @@ async def remove_networks(daemon: Daemon, networks: NetworkRegistry, *, force: b
     return [await _remove_network(daemon, network.network_id, network.name, users[network.name]) for network in listed]
 
 
-async def _remove_network(daemon: Daemon, network_id: str, name: str, containers: list[str]) -> str:
+async def _remove_network(daemon: DockerDaemon, network_id: str, name: str, containers: list[str]) -> str:
     try:
         for container in containers:
             await daemon.engine.call(

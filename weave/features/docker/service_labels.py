@@ -22,7 +22,7 @@ log = logging.getLogger("weave.docker")
 DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[object]]
 
 
-class ServiceLabels:
+class ServiceLabelController:
     """Defines the services that container labels declare, and reports the labels that have no effect."""
 
     def __init__(self, engine: DockerEngine, containers: Containers, define: DefineService) -> None:

@@ -32,15 +32,15 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
-from weave.controllers.synced import SYNC_TIMEOUT_S, InitialSync
+from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.gossip import RULES
 from weave.features.egress.inbound import InboundRecovery
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
-from weave.features.egress.rule_copies import RuntimeRuleCache
+from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.features.egress.ruleset import (
-    Bridge,
-    EgressState,
+    EgressBridge,
+    EgressTableContents,
     block_client_commands,
     build_stale_conntrack_filter,
     egress_tables,
@@ -54,7 +54,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Datapath, Endpoint
-from weave.net.naming import peer_mac
+from weave.net.naming import derive_peer_mac
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import EGRESS, EGRESS_REDIRECT
 from weave.nft.managed import ADVICE, ManagedTable
@@ -85,7 +85,7 @@ BYPASS_RECHECK_S = 3.0
 """How soon a container that bypasses weave is checked again. Docker adds the default route after the attachment."""
 
 
-class BypassDetector:
+class EgressBypassDetector:
     """Detects and caches which containers with an egress IP have a default route that bypasses weave.
 
     The outbound packets of such a container never pass the egress tables, and are masqueraded to the host's IP.
@@ -132,7 +132,7 @@ class Egress:
         mesh: MeshService,
         me: PeerName,
         store: Store,
-        synced: InitialSync,
+        synced: InitialGossipSync,
         datapath: Datapath,
         endpoint_publisher: EndpointPublisher,
         exposure: HostExposure,
@@ -154,28 +154,28 @@ class Egress:
         self._remote_endpoints = remote_endpoints
         self._ranges = settings.container_ranges
         self._has_bgp = bool(settings.bgp_peers)
-        self._bridge = Bridge(settings.bridge, datapath.bridge_mac, peer_mac(_MAC_PURPOSE, me))
+        self._bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()
         self._replica = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
-        self._copies = RuntimeRuleCache(settings.socket, me, self._rules)
-        self._bypass = BypassDetector()
+        self._copies = RuntimeEgressRuleCache(settings.socket, me, self._rules)
+        self._bypass = EgressBypassDetector()
         self._labelled: set[tuple[PeerName, bytes]] = set()
         """The remote endpoints that have the egress label."""
         self._attaching: dict[tuple[str, str], tuple[Endpoint, float]] = {}
         """The containers that are about to be attached, each with a deadline."""
         self._is_frozen = True
         """Whether the tables of the previous router process must stay unchanged."""
-        self._described: EgressState | None = None
+        self._described: EgressTableContents | None = None
         self._requests: Mapping[IPAddress, VipRequest] = {}
         """The VIPs that the described tables need."""
-        self._applied: EgressState | None = None
+        self._applied: EgressTableContents | None = None
         """The content of the tables; None if there are no tables."""
         self._described_containers = self._applied_containers = frozenset[IPAddress]()
         """The IPs of the containers that were known when the tables were described."""
         self._create_reconcilers()
         self._inbound = InboundRecovery(self._tables, containers.attachments)
         vips.handover.on_udp_imported.subscribe(self._inbound.recover_all)
-        self._tables.on_applied.subscribe(self._on_applied)
+        self._tables.on_applied.subscribe(self._on_tables_applied)
         datapath.restore_table_before_snat(self._tables)
         vips.subscribe(self.trigger)
         vips.require_nft_tables(FEATURE, self._tables.reconciler)
@@ -208,7 +208,7 @@ class Egress:
         return Component(
             name="egress",
             recover=self._recover,
-            leave=self.shut_down,
+            on_graceful_shutdown=self.shut_down,
             tasks=(
                 self._tables.run,
                 self._routes.run,
@@ -237,7 +237,7 @@ class Egress:
         if self._rules.get(rule.address) is None:
             if len(self._rules.live_values()) >= MAX_RULES:
                 raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm`")
-            await self._vips.check_available(rule.address)
+            await self._vips.check_address_available(rule.address)
             if self._has_bgp and not await self._vips.is_on_lan(rule.address):
                 raise LocalError(
                     f"no host has an interface in the subnet of {rule.address}, "
@@ -351,7 +351,7 @@ class Egress:
             reachable = core.reachable_peers()
             await trio.sleep(CONFIRMATION_S)
             if not core.is_syncing():
-                self._copies.expire_after_sync(reachable & core.reachable_peers())
+                self._copies.remove_unconfirmed_rules(reachable & core.reachable_peers())
                 self._tables.trigger()
                 self._compaction.trigger()
 
@@ -384,12 +384,12 @@ class Egress:
         self._conntrack.record_removed_rules(loaded_ips)
         return [] if self._described is None else egress_tables(self._described, self._bridge)
 
-    def _on_applied(self) -> None:
+    def _on_tables_applied(self) -> None:
         before = self._applied
         self._applied = self._described
         self._applied_containers = self._described_containers
         attaching = {address.ip for endpoint, _ in self._attaching.values() for address in endpoint.addresses}
-        self._inbound.set_state(self._applied or EgressState(), attaching)
+        self._inbound.set_state(self._applied or EgressTableContents(), attaching)
         if self._applied is not None:
             self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_CONTAINER, "", None))
             self._tables.reconciler.trigger_at(trio.current_time() + RESYNC_S)
@@ -401,16 +401,16 @@ class Egress:
     def _request_vips(self) -> None:
         self._vips.request_vips(FEATURE, self._requests)
 
-    def _build_state(self, all_clients: Collection[EgressClient]) -> EgressState:
+    def _build_state(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
         core = self._mesh.core
         owned = self._vips.owned_vips() | self._vips.kept_vips
 
         def gateway(client: EgressClient) -> str:
             # The owner's kernel keeps forwarding while its router restarts. A former owner drops the packets.
             owner = None if client.egress_ip is None else self._vips.last_owner(client.egress_ip)
-            return peer_mac(_MAC_PURPOSE, owner or self._me)
+            return derive_peer_mac(_MAC_PURPOSE, owner or self._me)
 
-        return EgressState(
+        return EgressTableContents(
             gateway_macs={
                 client.address.ip: gateway(client) for client in all_clients if client.endpoint.peer in (None, self._me)
             },
@@ -438,7 +438,7 @@ class Egress:
         }
 
     def _build_conntrack_filter(self, former_ips: frozenset[IPAddress]) -> StaleEntryFilter | None:
-        state = self._applied or EgressState()
+        state = self._applied or EgressTableContents()
         if not state.egress_ips and not former_ips:
             return None
         vips = (

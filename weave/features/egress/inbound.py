@@ -14,7 +14,7 @@ from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
 from weave.errors import WeaveError
-from weave.features.egress.ruleset import EgressState, inbound_element
+from weave.features.egress.ruleset import EgressTableContents, inbound_element
 from weave.features.vip.nat_entries import is_masqueraded, is_open
 from weave.logs import fields
 from weave.net.host.namespace import namespace, run_in_netns_async
@@ -36,7 +36,10 @@ ELEMENTS_PER_TRANSACTION = 500
 
 
 def find_inbound_connections(
-    state: EgressState, clients: Collection[IPAddress], sockets: Sequence[TcpSocket], entries: Iterable[NatEntry]
+    state: EgressTableContents,
+    clients: Collection[IPAddress],
+    sockets: Sequence[TcpSocket],
+    entries: Iterable[NatEntry],
 ) -> set[FiveTuple]:
     """Return the tuples of the replies that these clients send on inbound connections from external machines.
 
@@ -58,7 +61,7 @@ def find_inbound_connections(
 
 
 def _external_connections(
-    state: EgressState, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]
+    state: EgressTableContents, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]
 ) -> Iterator[FiveTuple]:
     for local_address, local_port, remote_address, remote_port, _ in sockets:
         if local_address in clients and not any(remote_address in network for network in state.internal_networks):
@@ -81,15 +84,15 @@ class InboundRecovery:
     def __init__(self, tables: ManagedTable, attachments: Callable[[], Iterable[ContainerAttachment]]) -> None:
         self._tables = tables
         self._attachments = attachments
-        self._state = EgressState()
+        self._state = EgressTableContents()
         self._tracked = set[IPAddress]()
         """The clients whose inbound connections the tables have, or get in the pass that is running."""
         self.reconciler = Reconciler(
             "egress-inbound", self._recover, impact="open connections to containers with an egress IP may hang"
         )
-        tables.on_damaged.subscribe(lambda _table: self.set_state(EgressState(), frozenset()))
+        tables.on_damaged.subscribe(lambda _table: self.set_state(EgressTableContents(), frozenset()))
 
-    def set_state(self, state: EgressState, attaching: Set[IPAddress]) -> None:
+    def set_state(self, state: EgressTableContents, attaching: Set[IPAddress]) -> None:
         """Record the content of the tables after a load. The `attaching` containers have no connections yet."""
         self._state = state
         self._tracked = (self._tracked | attaching) & state.gateway_macs.keys()
@@ -137,7 +140,9 @@ class InboundRecovery:
         return accepted
 
 
-def _read_elements(state: EgressState, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]) -> list[Element]:
+def _read_elements(
+    state: EgressTableContents, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]
+) -> list[Element]:
     with Netlink(NETLINK_NETFILTER) as netlink:
         connections = find_inbound_connections(state, clients, sockets, read_entries(netlink, addresses=clients))
     return sorted(map(inbound_element, connections))

@@ -4,7 +4,7 @@ from functools import partial
 
 from weave.addresses import parse_address
 from weave.api.egress import parse_egress_rule, render_egress
-from weave.api.server.operations import ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.features.egress.controller import Egress
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
@@ -46,7 +46,7 @@ def operations(controller: Egress) -> tuple[Operation, ...]:
             "the egress IP and its containers",
             openapi_tag="egress",
             fields=(
-                Field(
+                ArgumentSpec(
                     "from",
                     FieldType.TEXTS,
                     "The containers to SNAT: label:KEY=VALUE, or a subnet.",

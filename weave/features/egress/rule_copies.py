@@ -28,7 +28,7 @@ _PROVISIONAL = PeerName("provisional")
 """The writer of the provisional entries. It sorts after all peer names, so a peer's entry wins a tie."""
 
 
-class RuntimeRuleCache:
+class RuntimeEgressRuleCache:
     """Owns the runtime copies of the egress rules, and the provisional entries in `rules`."""
 
     def __init__(self, control_socket: Path, me: PeerName, rules: LwwMap[IPAddress, EgressRule]) -> None:
@@ -57,7 +57,7 @@ class RuntimeRuleCache:
                 self._rules.set(_PROVISIONAL, address, RULES.decode(address, expect_bytes(value, "an egress rule")))
                 self._authors[address] = PeerName(expect_str(author, "a peer name"))
         self._is_recovered = True
-        self._copies.retain(map(RULES.encode_key, self._rules.all_keys()))
+        self._copies.retain_only(map(RULES.encode_key, self._rules.all_keys()))
         self.cache_rules([*self._rules.all_keys()])
 
     def cache_rules(self, addresses: Iterable[IPAddress]) -> None:
@@ -70,7 +70,7 @@ class RuntimeRuleCache:
             except EnvironmentFailure as exc:
                 log.warning("cannot update the runtime copy of an egress rule", extra=fields(reason=exc))
 
-    def expire_after_sync(self, reachable: Collection[PeerName]) -> None:
+    def remove_unconfirmed_rules(self, reachable: Collection[PeerName]) -> None:
         """Remove the provisional rules that the sync with these hosts would have confirmed."""
         if any(peer != self._me for peer in reachable):
             removed = [address for address, author in self._authors.items() if author in {*reachable, self._me}]

@@ -51,7 +51,7 @@ _IS_UNMARKED = f"meta mark & {VIA_EGRESS_IP:#x} == 0"
 
 
 @dataclass(frozen=True, slots=True)
-class EgressState:
+class EgressTableContents:
     """The content of one host's egress tables."""
 
     gateway_macs: Mapping[IPAddress, str] = field(default_factory=dict)
@@ -65,7 +65,7 @@ class EgressState:
 
 
 @dataclass(frozen=True, slots=True)
-class Bridge:
+class EgressBridge:
     """The name and MAC of this host's weave bridge, and the MAC that is used for egress traffic."""
 
     name: str
@@ -73,7 +73,7 @@ class Bridge:
     egress_mac: str
 
 
-def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
+def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Table]:
     """Return the bridge table, which redirects packets to an egress IP's owner, and the inet table, which does SNAT."""
     redirect_sets = list[NftSet]()
     snat_sets = list[NftSet]()
@@ -117,7 +117,7 @@ def egress_tables(state: EgressState, bridge: Bridge) -> list[Table]:
 
 
 def build_stale_conntrack_filter(
-    state: EgressState,
+    state: EgressTableContents,
     former_ips: frozenset[IPAddress],
     external_ips: frozenset[IPAddress],
     containers: frozenset[IPAddress],
@@ -169,7 +169,7 @@ def _expand_for_ip_versions(*rules: str) -> list[str]:
     return [rule.format(ip=ip, v=version) for rule in rules for version, ip in IP.items()]
 
 
-def _redirect_chains(bridge: Bridge) -> list[Chain]:
+def _redirect_chains(bridge: EgressBridge) -> list[Chain]:
     chains = list[Chain]()
     ports = f'"{HOST_PREFIX}*"'
     for version, ip in IP.items():
@@ -239,7 +239,7 @@ def _expire_on_close_rule(flow: str, version: int) -> str:
     )
 
 
-def _snat_chains(bridge: Bridge) -> list[Chain]:
+def _snat_chains(bridge: EgressBridge) -> list[Chain]:
     name = f'"{bridge.name}"'
     to_internal = "{ip} daddr @internal{v} accept"
     return [

@@ -25,7 +25,7 @@ from weave.controllers.component import Component
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.names.name_servers import RecentlyReachablePeers
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.features.balancing.pools import Pools
 from weave.features.exports import findings, state
@@ -78,7 +78,7 @@ class Exports:
         self._peers = RecentlyReachablePeers()
         self._changed: set[str] = set()
         self._over_limit: set[str] = set()
-        self._synced = InitialSync(host.local_peer, expects_peers=True)
+        self._synced = InitialGossipSync(host.local_peer, expects_peers=True)
         self._reconciler = Reconciler(
             "service-imports",
             self._reconcile,
@@ -106,7 +106,7 @@ class Exports:
         return Component(
             name="exported services",
             recover=self.publisher.recover,
-            tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_allocation),
+            tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_clusterset_ip_allocation),
             channel_handlers={CLUSTERSET_IPS.channel: replica.receive},
             warnings=self._warnings,
             virtual_servers=self._virtual_servers,
@@ -159,7 +159,7 @@ class Exports:
                 record_store.joined.set_recently_reachable(hosts.reachable | hosts.recently_reachable)
                 record_store.joined_clusters_changed()
         if hosts.is_connected:
-            self._synced.set_connected()
+            self._synced.mark_peer_connected()
         self._over_limit = set()
         for key in sorted(keys, key=lambda key: (key not in self._imports, key)):
             self._update_import(key)
@@ -208,7 +208,9 @@ class Exports:
 
     # --- ClusterSet IPs ------------------------------------------------------------------------------------------
 
-    async def _run_allocation(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _run_clusterset_ip_allocation(
+        self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         """Allocate ClusterSet IPs, after waiting for other hosts to gossip their allocations and exported services."""
         task_status.started()
         await self._synced.run()

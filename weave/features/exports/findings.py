@@ -6,7 +6,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.virtual_servers import VirtualServer
-from weave.features.balancing.pools import Pools, Target
+from weave.features.balancing.pools import BackendAddress, Pools
 
 
 def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
@@ -27,7 +27,11 @@ def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
             for frontend in pools
             if frontend.last_port
         ),
-        tuple(address for address in addresses if all(Target(address, port) in targets for port, targets in served)),
+        tuple(
+            address
+            for address in addresses
+            if all(BackendAddress(address, port) in targets for port, targets in served)
+        ),
         has_client_affinity=any(pool.is_sticky for pool in pools.values()),
         is_imported=True,
     )

@@ -93,14 +93,15 @@ class ExportPublisher:
         """
         message = decode_config(data)
         documents = {
-            document.text("service"): document.values for document in message.objects("changed", api.MAX_SERVICES)
+            document.get_string("service"): document.values
+            for document in message.object_list("changed", api.MAX_SERVICES)
         }
         async with self._lock:
-            if message.flag("begins"):
+            if message.get_bool("begins"):
                 self._listed = set()
-            self._listed = (self._listed | documents.keys()).difference(message.texts("gone"))
-            ends = bool(message.flag("ends"))
-            gone = {*self._exports, *self.refused} - self._listed if ends else set(message.texts("gone"))
+            self._listed = (self._listed | documents.keys()).difference(message.get_strings("gone"))
+            ends = bool(message.get_bool("ends"))
+            gone = {*self._exports, *self.refused} - self._listed if ends else set(message.get_strings("gone"))
             await self._store_exports(documents, gone)
             self._is_complete |= ends
         return {"complete": self._is_complete, "refused": dict(self.refused)}

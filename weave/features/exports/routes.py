@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from weave.api.clusters import UNNAMED
-from weave.api.errors import FeatureOff
+from weave.api.errors import FeatureDisabled
 from weave.api.exports import render_service_imports
 from weave.api.server.operations import ApiCall, Operation
 from weave.api.server.replies import ApiReply
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 def _require_cluster_name(controller: "Exports | None") -> "Exports":
     if controller is None:
-        raise FeatureOff(UNNAMED)
+        raise FeatureDisabled(UNNAMED)
     return controller
 
 

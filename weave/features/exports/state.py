@@ -16,7 +16,7 @@ from weave.api.exports import ServiceImportReport
 from weave.clusters import Cluster
 from weave.dns.cluster.services import ClusterService, NamedPort, ServiceEndpoint
 from weave.dns.limits import MAX_SERVICE_RECORDS
-from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, Target
+from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
 from weave.features.balancing.slots import SIZES
 from weave.features.exports.gossip import Export, ExportedPort, is_kubernetes_service
 from weave.names import PeerName
@@ -81,7 +81,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
     keeps the service's type and ports stable during a partition.
     """
     peers = sorted(
-        (peer for peer in entries if _may_export(key, peer, hosts)),
+        (peer for peer in entries if _is_export_allowed(key, peer, hosts)),
         key=lambda peer: (peer not in hosts.reachable, peer),
     )
     by_cluster = {hosts.clusters[peer].name: entries[peer] for peer in reversed(peers)}
@@ -106,7 +106,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
     )
 
 
-def _may_export(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
+def _is_export_allowed(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
     cluster = hosts.clusters.get(peer)
     if cluster is None or not (hosts.is_alive(peer) or cluster in hosts.unreachable_clusters):
         return False
@@ -193,13 +193,13 @@ def build_import_pools(
                 if backend.address.version == address.version and key in backend.target_ports
             ]
             ready = {
-                Target(backend.address, backend.target_ports[key])
+                BackendAddress(backend.address, backend.target_ports[key])
                 for backend in _eligible_backends(service, serving, hosts)
             }
             by_frontend[Frontend(address, *key, port.last_port)] = Pool(
                 tuple(sorted(ready)),
                 is_sticky,
-                frozenset(Target(backend.address, backend.target_ports[key]) for backend in serving) - ready,
+                frozenset(BackendAddress(backend.address, backend.target_ports[key]) for backend in serving) - ready,
             )
     return by_frontend
 

@@ -12,7 +12,7 @@ POLLED_PORTS_PER_S = 50
 """The polling interval grows by a second for every so many ports, so that the cost of polling stays constant."""
 
 
-class PortActivity:
+class BusyPortDetector:
     """Selects the busy container ports, from the packet counters of their devices."""
 
     def __init__(self) -> None:

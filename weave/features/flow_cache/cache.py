@@ -14,8 +14,8 @@ import trio
 
 from weave.addresses import ip_address
 from weave.features.flow_cache import conntrack, state
-from weave.features.flow_cache.kernel import KernelCache
-from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, Qdiscs
+from weave.features.flow_cache.kernel import KernelFlowCache
+from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, QdiscSnapshot
 from weave.net.bridge.ports import BridgePorts
 from weave.net.host import inspection
 from weave.net.model import Packed
@@ -40,16 +40,16 @@ class LoadedFlowCache:
     def __init__(self, udp_port: int) -> None:
         """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
         with ExitStack() as stack:
-            self._kernel = stack.enter_context(closing(KernelCache()))
+            self._kernel = stack.enter_context(closing(KernelFlowCache()))
             self._route = stack.enter_context(Netlink())
             self._netfilter = stack.enter_context(Netlink(NETLINK_NETFILTER))
-            conntrack.check_support(self._netfilter)
+            conntrack.require_conntrack_netlink(self._netfilter)
             self._resources = stack.pop_all()
         self.entries: dict[bytes, CachedFlow] = {}
         self.packets = 0
         """The number of packets that the cache has forwarded, as of the last sweep."""
         self._udp_port = udp_port
-        self._qdiscs: Qdiscs | None = None
+        self._qdiscs: QdiscSnapshot | None = None
         self._nic_by_vtep: dict[Packed, int | None] = {}
         """The NIC towards each VTEP with a cached flow; None if the VXLAN device cannot be skipped."""
         self._attached_nics: set[int] = set()
@@ -137,10 +137,10 @@ class LoadedFlowCache:
         if added and (connection in self._unreported_bytes or len(self._unreported_bytes) < MAX_UNREPORTED):
             self._unreported_bytes[connection] += added
 
-    def _read_qdiscs(self) -> Qdiscs:
+    def _read_qdiscs(self) -> QdiscSnapshot:
         changes = self._kernel.count_qdisc_changes()
         if self._qdiscs is None or self._qdiscs.change_count != changes:
-            self._qdiscs = Qdiscs.from_dump(
+            self._qdiscs = QdiscSnapshot.from_dump(
                 changes, [*map(read_qdisc, self._route.dump(dump_qdiscs(), "list the qdiscs"))]
             )
             self._attached_nics -= self._qdiscs.devices_with_ingress_qdisc

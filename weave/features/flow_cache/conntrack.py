@@ -23,7 +23,7 @@ ESTABLISHED_TIMEOUT = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_est
 _PURPOSE = "update the conntrack entry of a cached connection"
 
 
-def check_support(netfilter: Netlink) -> None:
+def require_conntrack_netlink(netfilter: Netlink) -> None:
     """Raise `NetlinkFailure` if the kernel has no netlink interface for conntrack."""
     _get_entry(netfilter, (bytes(4), bytes(4), TCP, 0, 0), "use conntrack over netlink (module nf_conntrack_netlink)")
 

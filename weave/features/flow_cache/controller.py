@@ -16,7 +16,7 @@ from weave.api.report import FlowCacheReport
 from weave.api.samples import Sample, SampleKind
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
-from weave.features.flow_cache.activity import PortActivity, read_packet_counts
+from weave.features.flow_cache.activity import BusyPortDetector, read_packet_counts
 from weave.logs import fields
 from weave.net.bridge.ports import BridgePorts
 from weave.netlink.conntrack import FiveTuple
@@ -39,7 +39,7 @@ def reason_unsupported() -> str:
     try:
         if not bpf.has_tcx():
             return "the kernel has no tcx hooks; the flow cache needs Linux 6.6 or newer"
-        bpf.check_permission()
+        bpf.check_bpf_permission()
     except OSError as exc:
         advice = "; the router needs CAP_SYS_ADMIN outside of a user namespace" * (exc.errno == errno.EPERM)
         return f"cannot use the bpf system call: {exc.strerror}{advice}"
@@ -56,7 +56,7 @@ class FlowCache:
         self._active: LoadedFlowCache | None = None
         self._reason_off = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
-        self._activity = PortActivity()
+        self._activity = BusyPortDetector()
         self._reconciler = Reconciler(
             "flow-cache",
             self._reconcile,
@@ -114,7 +114,7 @@ class FlowCache:
         if self._reason_off:
             return
         try:
-            self._poll_ports()
+            self._poll_port_packet_counts()
             if self._active is None and self._activity.busy_ports:
                 await self._load_programs()
             if self._active is not None:
@@ -129,7 +129,7 @@ class FlowCache:
         if self._active is not None and self._active.entries:
             self._reconciler.trigger_at(self._active.sweep_at)
 
-    def _poll_ports(self) -> None:
+    def _poll_port_packet_counts(self) -> None:
         if (now := trio.current_time()) >= self._activity.poll_at:
             counts = read_packet_counts(DEVICE_COUNTERS.read_text(encoding="utf-8", errors="replace"))
             self._activity.update(

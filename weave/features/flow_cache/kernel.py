@@ -57,7 +57,7 @@ _SUBSCRIPTIONS = (
 _FIRST = bytes(4)
 
 
-class KernelCache:
+class KernelFlowCache:
     """Owns the kernel objects of the flow cache. The kernel removes them when this object or the process ends."""
 
     def __init__(self, bytecode: Path = BYTECODE) -> None:

@@ -105,7 +105,7 @@ class CachedFlow:
 
 
 @dataclass(frozen=True, slots=True)
-class Qdiscs:
+class QdiscSnapshot:
     """The devices with bandwidth limits or tc filters, which cached frames must not bypass."""
 
     change_count: int
@@ -123,7 +123,9 @@ class Qdiscs:
         )
 
 
-def find_forward_target(flow: BridgedFlow, egress: int, ports: BridgePorts, qdiscs: Qdiscs) -> ForwardTarget | None:
+def find_forward_target(
+    flow: BridgedFlow, egress: int, ports: BridgePorts, qdiscs: QdiscSnapshot
+) -> ForwardTarget | None:
     """Return where the cache forwards a flow that leaves the bridge at the port `egress`; None if not cacheable.
 
     Source and destination must both be known endpoints, each behind its expected bridge port. So a flooded frame is
@@ -152,7 +154,7 @@ def _find_vxlan_ifindex(vtep: Packed, ports: BridgePorts) -> int | None:
     return ports.vxlan_ifindexes.get(4 if len(vtep) == 4 else 6)
 
 
-def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgePorts, qdiscs: Qdiscs) -> bool:
+def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgePorts, qdiscs: QdiscSnapshot) -> bool:
     """Return whether to remove a flow from the cache because it has ended, slowed down or become uncacheable.
 
     Call this once each time that the counters are read.

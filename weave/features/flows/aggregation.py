@@ -15,7 +15,7 @@ from heapq import nsmallest
 from weave.api.flows import COUNTED_S, FlowEndpointReport, FlowQuery, FlowReport
 from weave.api.services import ServiceReport, backend_addresses, find_service, parse_port
 from weave.defaults import MAX_PORT
-from weave.features.flows.endpoints import EndpointNames
+from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.ruleset import PROTOCOLS, UDP, Totals, decode_flow_key, encode_flow_key
 from weave.netlink.conntrack import FiveTuple
 
@@ -107,7 +107,7 @@ class CountedFlow:
 class FlowStore:
     """The flows that one host counts."""
 
-    def __init__(self, endpoints: EndpointNames) -> None:
+    def __init__(self, endpoints: EndpointNameResolver) -> None:
         self._endpoints = endpoints
         self.flows: dict[bytes, CountedFlow] = {}
         """The current flows, indexed by their nftables set key."""

@@ -16,11 +16,11 @@ from weave.addresses import parse_address
 from weave.api.client import Client, NotRunning, Refused
 from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, HttpRequestCountReport
 from weave.api.report import EndpointReport
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.controllers.change_counter import ChangeCounter
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.flows.aggregation import FlowStore
-from weave.features.flows.endpoints import EndpointNames
+from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history_file import HistoryFile
 from weave.features.flows.ruleset import (
     MAX_ELEMENTS,
@@ -60,7 +60,7 @@ NO_REPLY = "has a policy controller that does not answer, so denied connections 
 OLD = "has a policy controller of another version, so denied connections are missing"
 
 
-class PolicyVerdicts(NamedTuple):
+class NpcFlowReports(NamedTuple):
     """The denied flows and the HTTP request counts that weave-npc reports."""
 
     denied_flows: Sequence[FlowReport] = ()
@@ -68,7 +68,9 @@ class PolicyVerdicts(NamedTuple):
     unavailable_reason: str = ""
 
 
-async def fetch_policy_verdicts(socket: Path, endpoint_names: EndpointNames, since_s: int, host: str) -> PolicyVerdicts:
+async def fetch_policy_verdicts(
+    socket: Path, endpoint_names: EndpointNameResolver, since_s: int, host: str
+) -> NpcFlowReports:
     """Return the flows that weave-npc denied, and a warning if the list is incomplete.
 
     The result is empty if weave-npc is not running.
@@ -79,8 +81,8 @@ async def fetch_policy_verdicts(socket: Path, endpoint_names: EndpointNames, sin
     try:
         answer = await trio.to_thread.run_sync(request)
         if not isinstance(answer, dict):
-            return PolicyVerdicts(unavailable_reason=OLD)
-        return PolicyVerdicts(
+            return NpcFlowReports(unavailable_reason=OLD)
+        return NpcFlowReports(
             [_parse_denied_flow(row, endpoint_names, host) for row in answer["denials"]],
             [
                 {
@@ -93,14 +95,16 @@ async def fetch_policy_verdicts(socket: Path, endpoint_names: EndpointNames, sin
             ],
         )
     except (Refused, KeyError, TypeError, ValueError):
-        return PolicyVerdicts(unavailable_reason=OLD)
+        return NpcFlowReports(unavailable_reason=OLD)
     except NotRunning:
-        return PolicyVerdicts()
+        return NpcFlowReports()
     except WeaveError:
-        return PolicyVerdicts(unavailable_reason=NO_REPLY)
+        return NpcFlowReports(unavailable_reason=NO_REPLY)
 
 
-def _parse_denied_flow(row: Mapping[str, str | int | float], endpoint_names: EndpointNames, host: str) -> FlowReport:
+def _parse_denied_flow(
+    row: Mapping[str, str | int | float], endpoint_names: EndpointNameResolver, host: str
+) -> FlowReport:
     client, server = (endpoint_names.endpoint_at(parse_address(str(row[name]))) for name in ("source", "destination"))
     direction = f" ({row['direction']})" if row["direction"] else ""
     request = f": {row['request']}" if row.get("request") else ""
@@ -129,7 +133,7 @@ class FlowCollector:
     def __init__(
         self,
         *,
-        endpoint_names: EndpointNames,
+        endpoint_names: EndpointNameResolver,
         endpoints: Callable[[], Sequence[EndpointReport]],
         changes: ChangeCounter,
         nickname: str,
@@ -178,7 +182,7 @@ class FlowCollector:
             task_status.started()
             while True:
                 await self._poll_counters()
-                await sleep_aligned(max(READ_INTERVAL_S, self._cost_s / MAX_CPU_SHARE))
+                await sleep_aligned_to_second(max(READ_INTERVAL_S, self._cost_s / MAX_CPU_SHARE))
 
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
@@ -209,10 +213,10 @@ class FlowCollector:
         async with self._lock:
             await trio.to_thread.run_sync(self._history.load)
         while True:
-            await sleep_aligned(self._history.save_interval_s)
+            await sleep_aligned_to_second(self._history.save_interval_s)
             async with self._lock:
                 if self._store is not None:
-                    await trio.to_thread.run_sync(self._history.merge, self._store)
+                    await trio.to_thread.run_sync(self._history.merge_new_flows, self._store)
             await trio.to_thread.run_sync(self._history.save)
 
     async def _track_endpoints(self) -> None:

@@ -19,7 +19,7 @@ UPDATE_BATCH = 128
 """The number of addresses to update before yielding to other tasks: about 2 ms of work."""
 
 
-class EndpointNames:
+class EndpointNameResolver:
     """Maps the IP addresses in flows to the names of containers and hosts."""
 
     def __init__(

@@ -54,7 +54,7 @@ class HistoryFile:
         except (OSError, ValueError, RecursionError) as exc:
             log.warning("cannot read the flow history; starting with an empty history", extra=fields(reason=exc))
 
-    def merge(self, store: FlowStore) -> None:
+    def merge_new_flows(self, store: FlowStore) -> None:
         """Add the flows that `store` has counted since the last call to the flow history."""
         now = time.monotonic()
         self._history.update((*store.removed_flows, *store.flows.values()), self._merged_at, time.time() - now)

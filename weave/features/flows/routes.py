@@ -3,7 +3,7 @@
 from functools import partial
 
 from weave.api.flows import DEFAULT_SINCE_S, MAX_SINCE_S, FlowQuery
-from weave.api.server.operations import ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.text.flows import render_flows
 from weave.features.flows.controller import FlowController
@@ -37,11 +37,11 @@ def operations(controller: FlowController) -> tuple[Operation, ...]:
             "flows, the latest first, as text or as JSON",
             openapi_tag="status",
             fields=(
-                Field("from", FieldType.TEXT, f"Only these clients. {_ENDPOINT}", "web"),
-                Field("to", FieldType.TEXT, f"Only these servers. {_ENDPOINT}", "10.32.0.0/16"),
-                Field("port", FieldType.TEXT, "Only this port of the server.", "tcp/5432"),
-                Field("denied", FieldType.FLAG, "Only what network policy denied.", example=True),
-                Field(
+                ArgumentSpec("from", FieldType.TEXT, f"Only these clients. {_ENDPOINT}", "web"),
+                ArgumentSpec("to", FieldType.TEXT, f"Only these servers. {_ENDPOINT}", "10.32.0.0/16"),
+                ArgumentSpec("port", FieldType.TEXT, "Only this port of the server.", "tcp/5432"),
+                ArgumentSpec("denied", FieldType.FLAG, "Only what network policy denied.", example=True),
+                ArgumentSpec(
                     "since",
                     FieldType.NUMBER,
                     f"The period in seconds; default {DEFAULT_SINCE_S}.",

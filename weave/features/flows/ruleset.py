@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from weave.addresses import IPAddress, ip_address
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.set_elements import CountedElement
+from weave.netlink.set_elements import ElementWithCounters
 from weave.nft.hooks import FLOWS, FROM_PROXY, HTTP_PROXY_GROUP, PROBE_TTLS, TUNNELS
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain
 
@@ -157,7 +157,7 @@ def _expand_ip_families(rules: Iterable[str]) -> Iterator[str]:
             )
 
 
-def read_counter_totals(name: str, elements: Iterable[CountedElement]) -> dict[bytes, int]:
+def read_counter_totals(name: str, elements: Iterable[ElementWithCounters]) -> dict[bytes, int]:
     """Return the counter of each element of an nftables set: bytes for `carried4` and `carried6`, otherwise packets."""
     if name.startswith("carried"):
         return {element.key: element.bytes for element in elements}

@@ -9,7 +9,7 @@ from array import array
 
 from weave.api.flows import FlowEndpointReport
 from weave.features.flows.aggregation import WIDTH, CountedFlow, FlowStore
-from weave.features.flows.endpoints import EndpointNames
+from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.ruleset import PROTOCOLS, SETS, decode_flow_key
 
 FORMAT = 1
@@ -39,7 +39,7 @@ def encode_store(store: FlowStore) -> str:
     return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows})
 
 
-def decode_store(text: str, endpoints: EndpointNames) -> FlowStore:
+def decode_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
     """Return the saved flow store; raise `ValueError` if the text is invalid."""
     store = FlowStore(endpoints)
     try:

@@ -13,7 +13,7 @@ from weave.api.control import HostAddresses
 from weave.api.findings import Finding
 from weave.controllers.component import Component
 from weave.controllers.disk import BackgroundWriter
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.features.hosts.directory import FEATURE, MAX_ADDRESSES, TABLE, HostDirectory, decode_host, encode_addresses
 from weave.logs import fields
 from weave.mesh.limits import FORGET_AFTER_S
@@ -47,7 +47,7 @@ class HostAddressController:
         targets: Sequence[str],
         store: Store,
         persister: BackgroundWriter,
-        synced: InitialSync,
+        synced: InitialGossipSync,
         ring_owners: Callable[[], Collection[PeerName]],
         on_changed: Callable[[], None],
     ) -> None:

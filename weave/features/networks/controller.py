@@ -18,7 +18,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import Conflict
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.cni.chain import Values, build_plugin_stdin
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterface, read_secondary_interface
@@ -35,8 +35,8 @@ from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
 from weave.features.networks.records import (
     TABLE,
-    AttachTarget,
     SecondaryInterfaceRecord,
+    SecondaryInterfaceTarget,
     decode_record,
     encode_record,
     record_key,
@@ -59,7 +59,7 @@ MOVE_DEVICES = ("host-device", "sriov")
 UseGateways = Callable[[Path, str, Sequence[IPAddress]], Awaitable[None]]
 
 
-class SecondaryInterfaces:
+class SecondaryInterfaceController:
     """Manages the secondary interfaces of this host's containers."""
 
     def __init__(
@@ -119,14 +119,16 @@ class SecondaryInterfaces:
     async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryInterfaceAttachment:
         """Create a secondary interface in a container, from the JSON description in an API request."""
         [made] = await self.add(
-            AttachTarget(container, str(netns)), [read_secondary_interface(decode_config(description))]
+            SecondaryInterfaceTarget(container, str(netns)), [read_secondary_interface(decode_config(description))]
         )
         async with rollback_on_error() as undo:
             undo.push_async_callback(self.remove, container, owner="", interface=made.request.interface)
             await self.on_attached(made)
         return made.attachment
 
-    async def add(self, target: AttachTarget, desired: Sequence[SecondaryInterface]) -> list[SecondaryInterfaceRecord]:
+    async def add(
+        self, target: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterface]
+    ) -> list[SecondaryInterfaceRecord]:
         """Create interfaces in order. If one fails, roll back the earlier interfaces in reverse order."""
         async with self._locks.hold(target.container), rollback_on_error() as undo:
             made = []
@@ -216,7 +218,7 @@ class SecondaryInterfaces:
         """Garbage collect the interfaces whose network namespace no longer exists, until cancelled."""
         task_status.started()
         while True:
-            await sleep_aligned(SWEEP_INTERVAL_S)
+            await sleep_aligned_to_second(SWEEP_INTERVAL_S)
             for record in self._find_expired_records(trio.current_time()):
                 try:
                     await self.remove(

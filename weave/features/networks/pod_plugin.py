@@ -16,15 +16,17 @@ from weave.controllers.cni.net import raise_gc_failures
 from weave.controllers.cni.server import CniPlugin
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
-from weave.features.networks.controller import SecondaryInterfaces
+from weave.features.networks.controller import SecondaryInterfaceController
 from weave.features.networks.pods import PodInterfaces
-from weave.features.networks.records import PLUGIN_DIRECTORIES, AttachTarget
+from weave.features.networks.records import PLUGIN_DIRECTORIES, SecondaryInterfaceTarget
 
 
-class PodPlugin:
+class PodCniPlugin:
     """Handles the CNI requests for all interfaces of a container."""
 
-    def __init__(self, weave: CniPlugin, secondary_interfaces: SecondaryInterfaces, pods: PodInterfaces) -> None:
+    def __init__(
+        self, weave: CniPlugin, secondary_interfaces: SecondaryInterfaceController, pods: PodInterfaces
+    ) -> None:
         """`weave` is the plugin that creates the weave interface."""
         self._weave = weave
         self._secondary_interfaces = secondary_interfaces
@@ -106,23 +108,23 @@ def _apply_config_overrides(call: CniCall, keys: Mapping[str, object]) -> CniCal
     more = JsonFields(keys)
     merged: dict[str, object] = {
         **conf.values,
-        "ipam": {**conf.fields("ipam").values, **more.fields("ipam").values},
-        "runtimeConfig": {**more.fields("runtimeConfig").values, **conf.fields("runtimeConfig").values},
+        "ipam": {**conf.nested_object("ipam").values, **more.nested_object("ipam").values},
+        "runtimeConfig": {**more.nested_object("runtimeConfig").values, **conf.nested_object("runtimeConfig").values},
     }
-    labels = more.fields("args").fields("cni").objects("labels")
+    labels = more.nested_object("args").nested_object("cni").object_list("labels")
     if labels:
-        args = conf.fields("args").fields("cni")
+        args = conf.nested_object("args").nested_object("cni")
         merged["args"] = {
-            **conf.fields("args").values,
-            "cni": {**args.values, "labels": [label.values for label in (*labels, *args.objects("labels"))]},
+            **conf.nested_object("args").values,
+            "cni": {**args.values, "labels": [label.values for label in (*labels, *args.object_list("labels"))]},
         }
     return parse_cni_call(replace(call.request, stdin=json.dumps(merged).encode()))
 
 
-def _attach_target(call: CniCall) -> AttachTarget:
+def _attach_target(call: CniCall) -> SecondaryInterfaceTarget:
     """Return the container and CNI parameters for secondary interfaces, with `IgnoreUnknown` set in `CNI_ARGS`."""
     args = call.request.environment.get("CNI_ARGS", "")
-    return AttachTarget(
+    return SecondaryInterfaceTarget(
         call.container,
         call.netns,
         call.interface,

@@ -110,19 +110,19 @@ class PodInterfaces:
         every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`.
         """
         top = decode_config(data)
-        if top.flag("begins"):
+        if top.get_bool("begins"):
             self._listed = set()
-        items = top.objects("changed", MAX_PODS)
+        items = top.object_list("changed", MAX_PODS)
         if self._on_labels_changed is None:
             items = [document.without("labels") for document in items]
-        changed = {document.text("pod"): (_read_selection(document), document) for document in items}
+        changed = {document.get_string("pod"): (_read_selection(document), document) for document in items}
         self._listed |= changed.keys()
-        unlisted = {*self._pods, *self._labels} - self._listed if top.flag("ends") else ()
-        gone = {*top.texts("gone"), *unlisted}
-        is_used = bool(top.flag("used"))
+        unlisted = {*self._pods, *self._labels} - self._listed if top.get_bool("ends") else ()
+        gone = {*top.get_strings("gone"), *unlisted}
+        is_used = bool(top.get_bool("used"))
         selections = {pod: selection for pod, (selection, _) in changed.items()}
         self._update_labels(selections, gone)
-        await self._store_changes(
+        await self._store_pod_changes(
             {pod: document for pod, (selection, document) in changed.items() if selection != self._pods.get(pod)},
             gone,
             is_used=is_used,
@@ -132,7 +132,7 @@ class PodInterfaces:
             self._pods.pop(pod, None)
         self._listed -= gone
         self._is_in_use = is_used
-        self._is_complete |= bool(top.flag("ends"))
+        self._is_complete |= bool(top.get_bool("ends"))
         self._changed.set()
         self._changed = trio.Event()
         return self._is_complete
@@ -146,7 +146,7 @@ class PodInterfaces:
             self._labels = labels
             self._on_labels_changed()
 
-    async def _store_changes(self, changed: Mapping[str, JsonFields], deleted: set[str], *, is_used: bool) -> None:
+    async def _store_pod_changes(self, changed: Mapping[str, JsonFields], deleted: set[str], *, is_used: bool) -> None:
         rows: list[Change] = [
             Put(TABLE, pod.encode(), json.dumps(document.values).encode()) for pod, document in sorted(changed.items())
         ]
@@ -171,7 +171,7 @@ class PodInterfaces:
                 "a pod's start was delayed until the node agent reported the pod's networks",
                 extra=fields(pod=pod, waited_s=round(trio.current_time() - started, 3)),
             )
-        selection = self._find_selection(pod, uid)
+        selection = self._find_selected_networks(pod, uid)
         if selection is None and self._needs_agent_report and not self._is_static_pod(pod, uid):
             raise CniError(
                 ErrorCode.TRY_AGAIN,
@@ -188,7 +188,7 @@ class PodInterfaces:
         ADD keeps waiting if the selection has an error, because a missing NetworkAttachmentDefinition is often created
         at the same time as the pod.
         """
-        selection = self._find_selection(pod, uid)
+        selection = self._find_selected_networks(pod, uid)
         if selection is None:
             return not self._needs_agent_report and (not self._is_complete or self._is_static_pod(pod, uid))
         # Without a UID, a stored selection may belong to a previous pod with the same name.
@@ -198,7 +198,7 @@ class PodInterfaces:
     def _needs_agent_report(self) -> bool:
         return self._expects_agent or self._is_in_use
 
-    def _find_selection(self, pod: str, uid: str) -> PodNetworkSelection | None:
+    def _find_selected_networks(self, pod: str, uid: str) -> PodNetworkSelection | None:
         """Return the networks that a pod selects; None if unknown, or known only for an earlier pod of that name."""
         selection = self._pods.get(pod)
         return selection if selection is not None and uid in ("", selection.uid) else None
@@ -213,11 +213,11 @@ class PodInterfaces:
 
 
 def _read_selection(document: JsonFields) -> PodNetworkSelection:
-    interfaces = tuple(read_secondary_interface(interface) for interface in document.objects("interfaces"))
+    interfaces = tuple(read_secondary_interface(interface) for interface in document.object_list("interfaces"))
     return PodNetworkSelection(
-        document.text("uid"),
+        document.get_string("uid"),
         interfaces,
-        document.fields("own").values,
-        document.text("problem"),
+        document.nested_object("own").values,
+        document.get_string("problem"),
         read_pod_labels(document.values.get("labels")),
     )

@@ -18,7 +18,7 @@ PLUGIN_DIRECTORIES = ("/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni")
 
 
 @dataclass(frozen=True, slots=True)
-class AttachTarget:
+class SecondaryInterfaceTarget:
     """The container of a secondary interface, and the CNI request that created the interface."""
 
     container: str
@@ -36,7 +36,7 @@ class AttachTarget:
 class SecondaryInterfaceRecord:
     """One secondary interface."""
 
-    target: AttachTarget
+    target: SecondaryInterfaceTarget
     request: SecondaryInterface
     netns_identity: str
     """The device and inode of the network namespace, which identify it even if its path is reused."""
@@ -109,20 +109,20 @@ def decode_record(row: bytes) -> SecondaryInterfaceRecord:
     """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
     try:
         top = decode_config(row)
-        target = AttachTarget(
-            top.text("container"),
-            top.text("netns"),
-            top.text("owner"),
-            top.text("owner_network"),
-            top.texts("path"),
-            top.text("args"),
+        target = SecondaryInterfaceTarget(
+            top.get_string("container"),
+            top.get_string("netns"),
+            top.get_string("owner"),
+            top.get_string("owner_network"),
+            top.get_strings("path"),
+            top.get_string("args"),
         )
         return SecondaryInterfaceRecord(
             target,
-            read_secondary_interface(JsonFields(top.fields("extra").values)),
-            top.text("namespace"),
+            read_secondary_interface(JsonFields(top.nested_object("extra").values)),
+            top.get_string("namespace"),
             top.number("number", MAX_NUMBER) or 0,
-            top.fields("result").values if top.has("result") else None,
+            top.nested_object("result").values if top.has("result") else None,
         )
     except WeaveError as exc:
         raise LocalError(

@@ -86,7 +86,7 @@ class PodmanController:
         self._intercepted_macs.add(mac)
         return await self._networks.dns_views.add_interface(mac, netns, None)
 
-    def release_namespaces(self) -> None:
+    def stop_stale_dns_interception(self) -> None:
         """Stop the DNS interception of detached and exited containers, which would keep their namespaces alive."""
         running = {attachment.mac for attachment in self._list_attachments() if _is_running(attachment)}
         for mac in sorted(self._intercepted_macs - running):
@@ -100,7 +100,7 @@ class PodmanController:
         await self.reconciler.run(task_status)
 
     async def _reconcile(self) -> None:
-        self.release_namespaces()
+        self.stop_stale_dns_interception()
         await self._sync_networks()
         await self._exposure.sync_outbound_gateways(self._list_used_subnets)
         containers = {attachment.container for attachment in self._list_attachments()}

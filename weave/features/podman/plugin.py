@@ -18,8 +18,8 @@ from weave.cni.errors import ErrorCode
 from weave.cni.netavark import PodmanNetwork, SetupRequest
 from weave.cni.netconf import NetConf
 from weave.cni.reading import JsonFields, decode_config
-from weave.cni.request import CniCall, CniCommand, RawCniRequest, environment_to_call
-from weave.controllers.cni.readiness import CniReadiness
+from weave.cni.request import CniCall, CniCommand, RawCniRequest, cni_call_from_environment
+from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import Containers
@@ -46,7 +46,7 @@ class NetavarkPlugin:
         address_manager: AddressManager,
         exposure: HostExposure,
         ports: PublishedPorts,
-        readiness: CniReadiness,
+        readiness: CniAddPreconditions,
         dns_domain: str,
         upstream_servers: Callable[[], Sequence[str]],
     ) -> None:
@@ -65,7 +65,7 @@ class NetavarkPlugin:
         """Handle a netavark `create`, `setup` or `teardown` request; return the output of the plugin."""
         if request.environment.get("CNI_COMMAND") == netavark.CREATE:
             return json.dumps(await self._create_network(decode_config(request.stdin)))
-        call = environment_to_call(request, NetConf("", ""))
+        call = cni_call_from_environment(request, NetConf("", ""))
         if call.command is CniCommand.ADD:
             return json.dumps(await self._set_up(call, netavark.parse_setup_request(decode_config(request.stdin))))
         if call.command is not CniCommand.DEL:
@@ -151,7 +151,7 @@ class NetavarkPlugin:
 
     async def _tear_down(self, call: CniCall) -> None:
         await self._containers.detach(DetachSpec(call.container, call.interface))
-        self._controller.release_namespaces()
+        self._controller.stop_stale_dns_interception()
         await self._ports.publish(call.container, call.interface, ())
         self._controller.reconciler.trigger()
 
@@ -204,9 +204,11 @@ class NetavarkPlugin:
             return [], []
         is_intercepted = await self._controller.intercept_dns(attachment.mac, Path(call.netns))
         is_isolated = self._is_isolated([address.network for address in attachment.addresses])
-        is_scoped = not is_intercepted if is_isolated else network.has_scoped_aliases
+        is_scoped = not is_intercepted if is_isolated else network.has_network_qualified_aliases
         search_domains = [*([f"{network.name}.{self._dns_domain}"] if is_scoped else []), self._dns_domain]
-        needs_forwarder = network.is_legacy or not netavark.has_usable_name_server(self._upstream_servers())
+        needs_forwarder = network.is_from_earlier_release or not netavark.has_usable_name_server(
+            self._upstream_servers()
+        )
         if is_intercepted and (network.is_internal or not needs_forwarder):
             return [], search_domains
         if not gateways:

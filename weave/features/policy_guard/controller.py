@@ -24,7 +24,7 @@ from weave.system.text_files import replace_file, sync_directory
 log = logging.getLogger("weave.policy")
 
 
-class PolicyGuard:
+class PolicyFailClosedGuard:
     """Stores whether this host has network policies, and blocks its containers while their rules are missing."""
 
     def __init__(self, database: Path) -> None:

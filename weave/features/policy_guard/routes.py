@@ -4,15 +4,15 @@ from functools import partial
 
 from weave.api.server.operations import ApiCall, Operation
 from weave.api.server.replies import ApiReply
-from weave.features.policy_guard.controller import PolicyGuard
+from weave.features.policy_guard.controller import PolicyFailClosedGuard
 
 
-async def _set_required(guard: PolicyGuard, is_required: bool, _call: ApiCall) -> ApiReply:
+async def _set_required(guard: PolicyFailClosedGuard, is_required: bool, _call: ApiCall) -> ApiReply:
     await guard.set_npc_required(is_required=is_required)
     return ApiReply(value={"Required": is_required})
 
 
-def operations(guard: PolicyGuard) -> tuple[Operation, ...]:
+def operations(guard: PolicyFailClosedGuard) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return tuple(
         Operation(

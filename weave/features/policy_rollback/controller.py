@@ -23,7 +23,7 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy_rollback.core import (
     RENEW_S,
-    ChangeLease,
+    PolicyChangeLease,
     PolicyWrite,
     RollbackAction,
     RollbackJournal,
@@ -66,7 +66,7 @@ class PolicyBackend(Protocol):
         """Delete a file or object, if it exists."""
 
 
-class PolicyFiles:
+class PolicyFileBackend:
     """Stores policies in files, by absolute path. A write is atomic and preserves the file's owner and mode."""
 
     async def read(self, path: str) -> bytes | None:
@@ -106,7 +106,7 @@ def journal_file(database: Path) -> Path:
 @dataclass(slots=True)
 class _PendingChange:
     journal: RollbackJournal
-    lease: ChangeLease
+    lease: PolicyChangeLease
     ended: trio.Event = field(default_factory=trio.Event)
     report: PolicyChangeReport = field(default_factory=lambda: PolicyChangeReport(State="watched", Reason=""))
 
@@ -115,7 +115,7 @@ class _PendingChange:
         self.ended.set()
 
 
-class PolicyChanges:
+class PolicyRollbackController:
     """Owns the unconfirmed policy change, and the journal on disk from which that change is rolled back."""
 
     def __init__(self, file: Path) -> None:
@@ -142,7 +142,7 @@ class PolicyChanges:
         if journal is not None:
             now = trio.current_time()
             left_s = min(journal.deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
-            self._latest = _PendingChange(journal, ChangeLease(now + left_s, now + RENEW_S))
+            self._latest = _PendingChange(journal, PolicyChangeLease(now + left_s, now + RENEW_S))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Roll back each policy change whose client has exited or whose deadline has passed, until cancelled."""
@@ -171,7 +171,7 @@ class PolicyChanges:
                     secrets.token_hex(NAME_BYTES), time.time() + change.watch_s, written, change.api_config
                 )
                 await self._save_journal(journal)
-                pending = self._latest = _PendingChange(journal, ChangeLease(now + change.watch_s, now))
+                pending = self._latest = _PendingChange(journal, PolicyChangeLease(now + change.watch_s, now))
                 try:
                     stored = {path: await backend.write(path, content) for path, content in contents.items()}
                     pending.journal = replace(
@@ -188,13 +188,13 @@ class PolicyChanges:
         """Long-poll for the outcome of a policy change. If the caller is cancelled, the change is rolled back."""
         change = self._require_change(name)
         is_broken = True
-        change.lease.poll_started()
+        change.lease.record_long_poll_start()
         try:
             with trio.move_on_after(LONG_POLL_S):
                 await change.ended.wait()
             is_broken = False
         finally:
-            change.lease.poll_ended(trio.current_time(), is_broken=is_broken)
+            change.lease.record_long_poll_end(trio.current_time(), is_broken=is_broken)
             self._reconciler.trigger()
         return change.report
 
@@ -257,7 +257,7 @@ def load_journal(file: Path) -> RollbackJournal | None:
         return None
 
 
-async def roll_back(file: Path) -> None:
+async def roll_back_journalled_change(file: Path) -> None:
     """Roll back a journalled change while no router is running. A failure is logged, not raised."""
     journal = load_journal(file)
     if journal is not None:
@@ -293,7 +293,7 @@ async def restore_policies(journal: RollbackJournal) -> list[str]:
 @asynccontextmanager
 async def _open_backend(access: Mapping[str, str] | None) -> AsyncIterator[PolicyBackend]:
     if access is None:
-        yield PolicyFiles()
+        yield PolicyFileBackend()
         return
     objects = await trio.to_thread.run_sync(import_module, "weave.features.policy_rollback.objects")
     async with objects.open_policy_objects(access) as backend:

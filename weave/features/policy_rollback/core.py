@@ -18,7 +18,7 @@ LATE = "the change was not confirmed in time"
 
 
 @dataclass(slots=True)
-class ChangeLease:
+class PolicyChangeLease:
     """The lease of an unconfirmed change, which the client renews by polling. Times are on the monotonic clock."""
 
     deadline: float
@@ -44,11 +44,11 @@ class ChangeLease:
             return ""
         return LATE if now >= self.deadline else LOST
 
-    def poll_started(self) -> None:
+    def record_long_poll_start(self) -> None:
         """Record that the client has started a long poll for the outcome of the policy change."""
         self.open_polls += 1
 
-    def poll_ended(self, now: float, *, is_broken: bool) -> None:
+    def record_long_poll_end(self, now: float, *, is_broken: bool) -> None:
         """Record the end of a long poll. `is_broken` means that the client closed the connection."""
         self.open_polls -= 1
         if not self.is_client_disconnected:

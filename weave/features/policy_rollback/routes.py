@@ -5,26 +5,26 @@ from functools import partial
 from weave.api.policy_change import decode_change
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Operation
 from weave.api.server.replies import ApiReply
-from weave.features.policy_rollback.controller import PolicyChanges
+from weave.features.policy_rollback.controller import PolicyRollbackController
 
 
-async def _begin_change(controller: PolicyChanges, call: ApiCall) -> ApiReply:
+async def _begin_change(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
     return ApiReply(value={"Change": await controller.begin(decode_change(call.body))})
 
 
-async def _wait_for_outcome(controller: PolicyChanges, call: ApiCall) -> ApiReply:
+async def _wait_for_outcome(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
     return ApiReply(value=await controller.wait_for_outcome(call.path_parameters["change"]))
 
 
-async def _confirm_change(controller: PolicyChanges, call: ApiCall) -> ApiReply:
+async def _confirm_change(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
     return ApiReply(value=await controller.confirm_or_roll_back(call.path_parameters["change"], keep=True))
 
 
-async def _roll_back(controller: PolicyChanges, call: ApiCall) -> ApiReply:
+async def _roll_back(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
     return ApiReply(value=await controller.confirm_or_roll_back(call.path_parameters["change"], keep=False))
 
 
-def operations(controller: PolicyChanges) -> tuple[Operation, ...]:
+def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(

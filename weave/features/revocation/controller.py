@@ -18,7 +18,7 @@ from weave.api.revocation import RevocationHost, RevocationReport
 from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
-from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswords, password_tag
+from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
 from weave.features.revocation.record import ID_BYTES, RevocationRecord, Secret
 from weave.features.revocation.state import Keyring, remaining_peers
 from weave.mesh.handshake.password import PSK_BYTES, password_to_psk
@@ -90,7 +90,7 @@ class Revocations:
         self._store = store
         self._tunnels = tunnels
         self._hosts = hosts
-        self._previous = PreviousPasswords(gate, meshes, previous_passwords, self._known_hosts)
+        self._previous = PreviousPasswordController(gate, meshes, previous_passwords, self._known_hosts)
         self._stored: RevocationRecord | None = None
         self._stored_expired: frozenset[bytes] = frozenset()
         self._has_stale_tunnels = False
@@ -99,9 +99,9 @@ class Revocations:
             "revocation merge", self._merge_concurrent_records, impact="cannot merge concurrent revocations"
         )
         gate.on_password_replaced.subscribe(self._evict_non_members)
-        gate.on_adopted.subscribe(self._apply_adopted_record)
+        gate.on_adopted.subscribe(self._rekey_tunnels_after_revocation)
         gate.on_expired.subscribe(self._apply_expired_passwords)
-        gate.keeps_accepted.subscribe(self._predates_join)
+        gate.keeps_accepted.subscribe(self._record_predates_cluster_join)
         gate.on_concurrent.subscribe(self._merger.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
@@ -110,12 +110,12 @@ class Revocations:
             meshes[0].core.add_features({INTER_CLUSTER: True})
 
     @property
-    def base_component(self) -> Component:
+    def admission_component(self) -> Component:
         """Return the admission check. List it first, so that a revoked peer learns no other reason for a refusal."""
         return Component(
             name="revoked peers",
             recover=self._recover,
-            admit_peer=lambda peer: self._gate.refusal(peer.hello, peer.psk),
+            admit_peer=lambda peer: self._gate.refusal_reason(peer.hello, peer.psk),
         )
 
     @property
@@ -186,7 +186,9 @@ class Revocations:
         self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None
     ) -> RevocationReport:
         """Return what `revoke` would do; raise `Conflict` if the revocation is impossible."""
-        return self._build_report(peers, self._remaining_peers(peers, keep), self._unreachable_hosts(peers, keep))
+        return self._build_report(
+            peers, self._peers_remaining_after_revocation(peers, keep), self._unreachable_hosts(peers, keep)
+        )
 
     async def revoke(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
         """Revoke `peers`, and wait at most `CONFIRM_S` for the remaining peers to confirm the new password.
@@ -194,12 +196,16 @@ class Revocations:
         If `keep` is given, only the peers in `keep` may receive the new password.
         """
         secret = await _new_secret()
-        remaining = self._remaining_peers(peers, keep)
+        remaining = self._peers_remaining_after_revocation(peers, keep)
         unreachable = self._unreachable_hosts(peers, keep)
         report = self._build_report(peers, remaining, unreachable)  # before the eviction removes the nicknames
         self._gate.adopt(
             self._gate.keyring.revoke(
-                peers, self._identities(remaining), secret, secrets.token_bytes(ID_BYTES), self._identities(unreachable)
+                peers,
+                self._peer_identities(remaining),
+                secret,
+                secrets.token_bytes(ID_BYTES),
+                self._peer_identities(unreachable),
             )
         )
         with trio.move_on_after(CONFIRM_S):
@@ -208,7 +214,9 @@ class Revocations:
         confirmed = self._peers_with_current_record()
         return {**report, "Unconfirmed": [host for host in report["Remaining"] if host["Name"] not in confirmed]}
 
-    def _remaining_peers(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> frozenset[PeerName]:
+    def _peers_remaining_after_revocation(
+        self, peers: Collection[PeerName], keep: Collection[PeerName] | None
+    ) -> frozenset[PeerName]:
         """Return the peers that stay in the network if `peers` are revoked, and so receive the new password.
 
         Raise `Conflict` if the revocation is impossible.
@@ -258,16 +266,16 @@ class Revocations:
     def _known_hosts(self) -> set[PeerName]:
         return {*self._hosts.nicknames(), *self._meshes[0].core.nicknames()}
 
-    def _identities(self, peers: Collection[PeerName]) -> list[bytes]:
+    def _peer_identities(self, peers: Collection[PeerName]) -> list[bytes]:
         sources = (*(mesh.core.identity_of for mesh in self._meshes), self._hosts.identity_of)
         return [identity for identity_of in sources for peer in peers if (identity := identity_of(peer)) is not None]
 
-    def _predates_join(self, record: RevocationRecord) -> bool:
+    def _record_predates_cluster_join(self, record: RevocationRecord) -> bool:
         """Return whether a record is from the past of a network that this host's cluster is joining now."""
         return (
             self._hosts.is_joining()
             and record.revoked.isdisjoint(self._known_hosts())
-            and not self._identities(record.revoked)
+            and not self._peer_identities(record.revoked)
         )
 
     def _peers_changed(self, _reachable: frozenset[PeerName]) -> None:
@@ -333,7 +341,7 @@ class Revocations:
             mesh.invitations.revoke_all()
             mesh.evict(self._gate.remains_member, RefusalReason.PASSWORD_REPLACED.message)
 
-    def _apply_adopted_record(self) -> None:
+    def _rekey_tunnels_after_revocation(self) -> None:
         """Pass the new keys to the tunnels after a revocation, and schedule the removal of tunnels to revoked hosts.
 
         Even a router that started with the new password may have tunnels to revoked hosts.

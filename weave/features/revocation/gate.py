@@ -24,7 +24,7 @@ from weave.mesh.handshake.exchange import HandshakeRefused, HandshakeResult, Hel
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.invitations import JOINING_PEER
 from weave.mesh.link import Link
-from weave.mesh.messages import Delta, Message, Unicast
+from weave.mesh.messages import GossipDelta, Message, Unicast
 from weave.names import PeerName
 from weave.wire import Plain
 
@@ -82,7 +82,7 @@ class RevocationGate(AdmissionPolicy):
         self.on_expired()
 
     def psks(self) -> tuple[bytes, ...]:
-        """Return the current and the retired pre-shared keys. `refusal` decides which peers may use a retired key."""
+        """Return the current and retired pre-shared keys. `refusal_reason` decides who may use a retired key."""
         record = self.keyring.record
         return (*self.keyring.psks, *(() if record is None else record.retired_psks))
 
@@ -99,7 +99,7 @@ class RevocationGate(AdmissionPolicy):
             return self._psks[0]
         return self.keyring.select_psk(responder.identity.encode(), responder.features.get(PASSWORD_ID))
 
-    def refusal(self, remote: Hello, psk: bytes, /) -> RefusalReason | None:
+    def refusal_reason(self, remote: Hello, psk: bytes, /) -> RefusalReason | None:
         """Return the reason to refuse a peer's connection, or None.
 
         A peer is refused if it is revoked, or if it uses a retired key and the revocation record does not list it as a
@@ -107,7 +107,7 @@ class RevocationGate(AdmissionPolicy):
         """
         if isinstance(joining := remote.features.get(JOINING_PEER), str) and joining in self.keyring.revoked:
             return RefusalReason.REVOKED
-        return self.keyring.refusal(
+        return self.keyring.refusal_reason(
             remote.identity.name, remote.identity.encode(), psk, remote.features.get(PASSWORD_ID)
         )
 
@@ -116,7 +116,7 @@ class RevocationGate(AdmissionPolicy):
 
         Check first whether to refuse the neighbour, because the record may have changed during the handshake.
         """
-        reason = self.refusal(established.hello, established.psk)
+        reason = self.refusal_reason(established.hello, established.psk)
         if reason is not None:
             raise HandshakeRefused(reason)
         identity = established.hello.identity
@@ -137,7 +137,7 @@ class RevocationGate(AdmissionPolicy):
         if isinstance(message, Unicast) and message.kind == KIND:
             self._receive_record(link, message)
             return False
-        if self.keyring.record is None or not isinstance(message, Delta | Unicast):
+        if self.keyring.record is None or not isinstance(message, GossipDelta | Unicast):
             return True
         if link in self._neighbours and self._neighbours[link].psk in self.keyring.psks:
             return True
@@ -147,7 +147,9 @@ class RevocationGate(AdmissionPolicy):
     def adopt(self, record: RevocationRecord) -> None:
         """Apply a revocation record: switch to its password, send the record to neighbours, and evict non-members."""
         before = self.keyring.psks
-        self.keyring = self.keyring.adopt(record, keeps_accepted=any(self.keeps_accepted.all_results(record)))
+        self.keyring = self.keyring.with_revocation_record(
+            record, keeps_accepted=any(self.keeps_accepted.all_results(record))
+        )
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
             log.warning(

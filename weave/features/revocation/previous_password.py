@@ -32,7 +32,7 @@ def password_tag(psk: bytes) -> bytes:
     return hashlib.sha256(b"weave password tag\0" + psk).digest()[:TAG_BYTES]
 
 
-class PreviousPasswords:
+class PreviousPasswordController:
     """Publishes which password this router uses, and expires the previous passwords."""
 
     def __init__(

@@ -56,7 +56,7 @@ class RevocationRecord:
     """The peers that are refused even with the new password."""
     retired_psks: tuple[bytes, ...] = field(repr=False)
     """The keys of replaced passwords. The first is the key that the members used before the revocation."""
-    unreachable_fingerprints: frozenset[bytes] = frozenset()
+    unreachable_host_fingerprints: frozenset[bytes] = frozenset()
     """The fingerprints of the known hosts that were unreachable, and so may have issued a concurrent revocation."""
     partition_psk: bytes = field(default=b"", repr=False)
     """The retired key that the members last shared with the unreachable hosts; empty if there are no such hosts."""
@@ -76,7 +76,7 @@ class RevocationRecord:
                 "m": b"".join(sorted(self.member_fingerprints)),
                 "o": b"".join(self.retired_psks),
                 "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked))),
-                "u": b"".join(sorted(self.unreachable_fingerprints)),
+                "u": b"".join(sorted(self.unreachable_host_fingerprints)),
                 "b": self.partition_psk,
             }
         )
@@ -92,10 +92,10 @@ class RevocationRecord:
             member_fingerprints=frozenset(_split_bytes(body.get("m"), "members", ID_BYTES)),
             revoked=frozenset(map(peer_name_from_bytes, _split_bytes(body.get("r"), "revoked peers", PEER_NAME_BYTES))),
             retired_psks=_split_bytes(body.get("o"), "retired keys", PSK_BYTES),
-            unreachable_fingerprints=frozenset(_split_bytes(body.get("u", b""), "unreachable hosts", ID_BYTES)),
+            unreachable_host_fingerprints=frozenset(_split_bytes(body.get("u", b""), "unreachable hosts", ID_BYTES)),
             partition_psk=expect_bytes(body.get("b", b""), "a key"),
         )
-        if len(record.partition_psk) != (PSK_BYTES if record.unreachable_fingerprints else 0):
+        if len(record.partition_psk) != (PSK_BYTES if record.unreachable_host_fingerprints else 0):
             raise WireError("invalid revocation record: the key of the unreachable hosts has the wrong size")
         if not (
             record.revocation_ids
@@ -155,13 +155,13 @@ def merge_records(local: RevocationRecord, received: RevocationRecord, secret: S
     retired = psks_to_retire(
         [older.retired_psks[0], older.secret.psk, newer.secret.psk, *newer.retired_psks, *older.retired_psks], secret
     )
-    unreachable = local.unreachable_fingerprints & received.unreachable_fingerprints
+    unreachable = local.unreachable_host_fingerprints & received.unreachable_host_fingerprints
     return check_record_size(
         RevocationRecord(
             local.revocation_ids | received.revocation_ids,
             secret,
-            (local.member_fingerprints & (received.member_fingerprints | received.unreachable_fingerprints))
-            | (received.member_fingerprints & local.unreachable_fingerprints),
+            (local.member_fingerprints & (received.member_fingerprints | received.unreachable_host_fingerprints))
+            | (received.member_fingerprints & local.unreachable_host_fingerprints),
             local.revoked | received.revoked,
             retired,
             unreachable,

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from weave.api.clusters import LEFT, UNNAMED, UNREACHABLE, ClusterReport
-from weave.api.errors import Conflict, FeatureOff, NotFound
+from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.api.revocation import UnusedInvitation, render_invitations, render_revocation
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.mesh.invitations import Invitations
@@ -39,7 +39,7 @@ class JoinedClustersApi(Protocol):
 def _cluster_hosts(clusters: JoinedClustersApi | None, name: str) -> list[PeerName]:
     """Return the known hosts of a cluster, even if the cluster has left the network."""
     if clusters is None:
-        raise FeatureOff(UNNAMED)
+        raise FeatureDisabled(UNNAMED)
     if all(row["Name"] != name for row in clusters.reports()):
         raise NotFound(f"there is no cluster {name}; `weave cluster ls` lists the clusters")
     return clusters.hosts_of(name)
@@ -114,12 +114,14 @@ def operations(
             openapi_tag="mesh",
             deadline_s=WAIT_DEADLINE_S,
             fields=(
-                Field("peer", FieldType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
-                Field("cluster", FieldType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"),
-                Field(
+                ArgumentSpec("peer", FieldType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
+                ArgumentSpec(
+                    "cluster", FieldType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"
+                ),
+                ArgumentSpec(
                     "keep", FieldType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)
                 ),
-                Field("dry_run", FieldType.FLAG, "Only report what would happen.", example=True),
+                ArgumentSpec("dry_run", FieldType.FLAG, "Only report what would happen.", example=True),
             ),
         ),
         Operation(

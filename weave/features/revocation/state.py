@@ -79,12 +79,14 @@ class Keyring:
         record = self.active_record
         return (
             record is not None
-            and fingerprint(identity) in record.unreachable_fingerprints
+            and fingerprint(identity) in record.unreachable_host_fingerprints
             and isinstance(password_id, bytes)
             and password_id not in map(password_id_of, (record.secret.psk, *record.retired_psks))
         )
 
-    def refusal(self, peer: PeerName, identity: bytes, psk: bytes, password_id: object = None) -> RefusalReason | None:
+    def refusal_reason(
+        self, peer: PeerName, identity: bytes, psk: bytes, password_id: object = None
+    ) -> RefusalReason | None:
         """Return the reason to refuse a peer whose connection uses this key; None admits the peer."""
         if self.record is None:
             return None
@@ -141,16 +143,16 @@ class Keyring:
             return RecordOrder.NOT_NEWER
         record = self.active_record
         if record is None or (
-            received.revocation_ids.isdisjoint(record.revocation_ids) and self._is_retired_by(received)
+            received.revocation_ids.isdisjoint(record.revocation_ids) and self._has_password_retired_by(received)
         ):
             return RecordOrder.NEWER
         return compare_records(received, record)
 
-    def _is_retired_by(self, record: RevocationRecord) -> bool:
+    def _has_password_retired_by(self, record: RevocationRecord) -> bool:
         """Return whether a revocation record retires a password that this router uses."""
         return not set(self.psks).isdisjoint(record.retired_psks)
 
-    def adopt(self, record: RevocationRecord, *, keeps_accepted: bool = False) -> "Keyring":
+    def with_revocation_record(self, record: RevocationRecord, *, keeps_accepted: bool = False) -> "Keyring":
         """Return a keyring with this revocation record in place of the current record.
 
         If the record retires one of this router's passwords, all of this router's passwords are retired, because a
@@ -158,7 +160,7 @@ class Keyring:
         passwords expire for the same reason, unless `keeps_accepted` is set.
         """
         keys = [record.retired_psks[0]]
-        if self.active_record is not None or self._is_retired_by(record):
+        if self.active_record is not None or self._has_password_retired_by(record):
             keys += [*(secret.psk for secret in self.configured_secrets), *self.psks]
         keys += [*record.retired_psks, *(() if (last := self.active_record) is None else last.retired_psks)]
         adopted = replace(self, record=replace(record, retired_psks=psks_to_retire(keys, record.secret)))
@@ -196,8 +198,10 @@ class Keyring:
         listed = frozenset(sorted(map(fingerprint, unreachable))[:MAX_UNREACHABLE])
         if not listed:
             return check_record_size(record)
-        shared_psk = last.partition_psk if last is not None and listed & last.unreachable_fingerprints else retired[0]
-        return check_record_size(replace(record, unreachable_fingerprints=listed, partition_psk=shared_psk))
+        shared_psk = (
+            last.partition_psk if last is not None and listed & last.unreachable_host_fingerprints else retired[0]
+        )
+        return check_record_size(replace(record, unreachable_host_fingerprints=listed, partition_psk=shared_psk))
 
 
 def remaining_peers(

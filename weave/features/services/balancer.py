@@ -25,7 +25,7 @@ from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegi
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import SlotAssignment, assign_changed_pools, assign_slots, keep_unreported_backends
 from weave.features.services.balancing import (
-    UsableHosts,
+    UsableBackendHosts,
     client_pools,
     external_pools,
     internal_pools,
@@ -33,7 +33,7 @@ from weave.features.services.balancing import (
 )
 from weave.features.services.namespaces import Client, run_in_client_namespaces
 from weave.features.services.state import ServiceState
-from weave.features.services.tables import ClientTables
+from weave.features.services.tables import ClientBalancerTables
 from weave.logs import fields
 from weave.nft.hooks import INBOUND, SERVICES
 
@@ -41,13 +41,13 @@ log = logging.getLogger("weave.services")
 
 
 @dataclass(frozen=True, slots=True)
-class PoolInputs:
+class BackendPoolInputs:
     """The host and mesh state from which the backend pools of all services are computed."""
 
-    hosts: UsableHosts
-    hosts_for_routed_clients: UsableHosts | None
+    hosts: UsableBackendHosts
+    hosts_for_routed_clients: UsableBackendHosts | None
     """The hosts whose backends serve routed clients; None if this host is not exposed."""
-    host_client: Client
+    host_as_client: Client
     """This host as a client."""
     has_all_backends: bool
     """False after a restart, while some hosts may not have reported their backends yet."""
@@ -69,7 +69,7 @@ class ClientBalancer:
         self._state = state
         self._containers = containers
         self._container_addresses = container_addresses
-        self.tables = ClientTables()
+        self.tables = ClientBalancerTables()
         self.host_client = LoadBalancerTable(
             "services-host", SERVICES, impact="processes of this host cannot reach services"
         )
@@ -77,7 +77,7 @@ class ClientBalancer:
             "services-inbound", INBOUND, impact="routed clients cannot reach services through this host"
         )
         self.backends = BackendTracker()
-        self._inputs: PoolInputs | None = None
+        self._inputs: BackendPoolInputs | None = None
         self._all_pools = PoolRegistry()
         self._host_pools = PoolRegistry()
         self._routed_pools = PoolRegistry()
@@ -87,21 +87,23 @@ class ClientBalancer:
         """The backends that have been reported since this router started, until all hosts have reported."""
         self._lock = trio.Lock()
 
-    def update(self, names: Iterable[str], inputs: PoolInputs) -> None:
+    def update(self, names: Iterable[str], inputs: BackendPoolInputs) -> None:
         """Recompute the backend pools of these services. Pass all services if `inputs` has changed."""
         before = self._inputs
         self._inputs = inputs
         for name in names:
             self._update_service(name, inputs)
         changes = self._host_pools.take_changes()
-        if before is not None and (before.host_client, before.has_all_backends) != (
-            inputs.host_client,
+        if before is not None and (before.host_as_client, before.has_all_backends) != (
+            inputs.host_as_client,
             inputs.has_all_backends,
         ):
             changes = {**changes, **self._host_pools.pools}
         self.backends.update(self._all_pools.take_changes())
         try:
-            self.host_client.update(self._assign_backend_slots(inputs.host_client, changes, self.host_client.frontends))
+            self.host_client.update(
+                self._assign_backend_slots(inputs.host_as_client, changes, self.host_client.frontends)
+            )
         finally:
             self.inbound.update(assign_changed_pools(self._routed_pools.take_changes()))
         if inputs.has_all_backends and before is not None and not before.has_all_backends:
@@ -109,7 +111,7 @@ class ClientBalancer:
             self._reported_backends.clear()
             self.backends.request_conntrack_scan()
 
-    async def apply(self) -> None:
+    async def sync_container_tables(self) -> None:
         """Update the load balancer tables of all containers, and reset or rebalance connections to former backends."""
         async with self._lock:
             containers = self._containers() if self._all_pools.pools or not self.tables.is_empty else []
@@ -133,7 +135,7 @@ class ClientBalancer:
             await self.tables.track_clients(clients, is_complete=False)
             await self.tables.apply({client: self._table_changes(client, {}) for client in clients})
 
-    def _update_service(self, name: str, inputs: PoolInputs) -> None:
+    def _update_service(self, name: str, inputs: BackendPoolInputs) -> None:
         service = self._state.definitions.get(name)
         backends = self._state.backends(name)
         hosts = inputs.hosts
@@ -141,7 +143,10 @@ class ClientBalancer:
             imported = self._state.imported.get(name, {})
             self._all_pools.set_pools(name, imported)
             self._routed_pools.set_pools(name, {})
-            for subnets, registry in ((inputs.host_client.subnets, self._host_pools), *self._container_pools.items()):
+            for subnets, registry in (
+                (inputs.host_as_client.subnets, self._host_pools),
+                *self._container_pools.items(),
+            ):
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
             return
         if not inputs.has_all_backends:
@@ -155,7 +160,7 @@ class ClientBalancer:
             name, internal_pools(service, backends, hosts) | external_pools(service, backends, hosts)
         )
         self._host_pools.set_pools(
-            name, client_pools(service, inputs.host_client.subnets, backends, hosts, has_external_ips=False)
+            name, client_pools(service, inputs.host_as_client.subnets, backends, hosts, has_external_ips=False)
         )  # the table weave_outside has these
         self._routed_pools.set_pools(
             name,
@@ -212,7 +217,7 @@ class ClientBalancer:
         if destinations is None:
             return
         results = await run_in_client_namespaces(
-            [self._inputs.host_client, *self.tables.clients],
+            [self._inputs.host_as_client, *self.tables.clients],
             lambda _client, netlink: end_stale_connections(netlink, destinations),
         )
         for client, result in results.items():

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.balancing.pools import Frontend, Pool, Pools, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool, Pools
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.names import PeerName
 
@@ -12,7 +12,7 @@ Backends = Mapping[PeerName, Sequence[Backend]]
 
 
 @dataclass(frozen=True, slots=True)
-class UsableHosts:
+class UsableBackendHosts:
     """The hosts whose backends this host may use: the reachable hosts, and those that just became unreachable."""
 
     me: PeerName
@@ -24,7 +24,7 @@ class UsableHosts:
 
 
 def eligible_backends(
-    backends: Backends, network: IPNetwork, hosts: UsableHosts, *, prefer_local: bool
+    backends: Backends, network: IPNetwork, hosts: UsableBackendHosts, *, prefer_local: bool
 ) -> list[IPAddress]:
     """Return the sorted backends in a subnet that are eligible for new connections from this host."""
     up = {
@@ -46,7 +46,7 @@ def build_pools(
     vip: IPAddress,
     networks: Sequence[IPNetwork],
     backends: Backends,
-    hosts: UsableHosts,
+    hosts: UsableBackendHosts,
     *,
     prefer_local: bool = False,
 ) -> dict[Frontend, Pool]:
@@ -68,8 +68,8 @@ def build_pools(
     draining = [backend.address for backend in known if backend.state != BackendState.UP]
     masqueraded = frozenset(backend.address for backend in known if backend.is_masqueraded)
 
-    def targets(addresses: Iterable[IPAddress], port: int) -> Iterable[Target]:
-        return (Target(address, port) for address in addresses)
+    def targets(addresses: Iterable[IPAddress], port: int) -> Iterable[BackendAddress]:
+        return (BackendAddress(address, port) for address in addresses)
 
     return {
         Frontend(vip, port.protocol, port.port, port.last_port if port.is_range else 0): Pool(
@@ -84,7 +84,7 @@ def build_pools(
 
 
 def internal_pools(
-    service: Service, backends: Backends, hosts: UsableHosts, *, prefer_local: bool = False
+    service: Service, backends: Backends, hosts: UsableBackendHosts, *, prefer_local: bool = False
 ) -> dict[Frontend, Pool]:
     """Return the backend pools of all service IPs. Each pool is limited to its service IP's subnet."""
     return {
@@ -96,7 +96,7 @@ def internal_pools(
     }
 
 
-def external_pools(service: Service, backends: Backends, hosts: UsableHosts) -> dict[Frontend, Pool]:
+def external_pools(service: Service, backends: Backends, hosts: UsableBackendHosts) -> dict[Frontend, Pool]:
     """Return the backend pools of all external IPs. Each pool spans all subnets of the same IP version."""
     return {
         frontend: pool
@@ -119,7 +119,12 @@ def pools_in_subnets(all_pools: Pools, subnets: Iterable[IPNetwork]) -> dict[Fro
 
 
 def client_pools(
-    service: Service, subnets: Iterable[IPNetwork], backends: Backends, hosts: UsableHosts, *, has_external_ips: bool
+    service: Service,
+    subnets: Iterable[IPNetwork],
+    backends: Backends,
+    hosts: UsableBackendHosts,
+    *,
+    has_external_ips: bool,
 ) -> dict[Frontend, Pool]:
     """Return the backend pools for a client, limited to the backends in the client's subnets."""
     by_frontend: dict[Frontend, Pool] = {}

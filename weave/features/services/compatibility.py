@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from weave.api.text.formatting import abbreviate_list
-from weave.features.services.gossip import Service, legacy_health_check, legacy_ports
+from weave.features.services.gossip import Service, legacy_health_check, ports_for_older_routers
 
 HAS_SERVICES = "services"
 """The capability of a router that supports services."""
@@ -24,7 +24,9 @@ def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str,
     if not (limited := [host for host, capabilities in old if HAS_SERVICES in capabilities]):
         return
     specs = [service.spec for service in services.values()]
-    if names := [spec.name for spec in specs if sum(port.count for port in spec.ports) > len(legacy_ports(spec.ports))]:
+    if names := [
+        spec.name for spec in specs if sum(port.count for port in spec.ports) > len(ports_for_older_routers(spec.ports))
+    ]:
         yield (
             f"the port ranges of service {_join_names(names)} do not work on {_join_names(limited)}: the weave version "
             "there forwards only the first ports of a range; upgrade weave there"

@@ -33,15 +33,15 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.names.name_servers import RESTART_S, RecentlyReachablePeers
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Pools
 from weave.features.services import findings
-from weave.features.services.balancer import ClientBalancer, PoolInputs
-from weave.features.services.balancing import UsableHosts
+from weave.features.services.balancer import BackendPoolInputs, ClientBalancer
+from weave.features.services.balancing import UsableBackendHosts
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
-from weave.features.services.drains import Drains
+from weave.features.services.drains import BackendDrainTable
 from weave.features.services.external_ips import ExternalIps
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
 from weave.features.services.local_backends import LocalBackends
@@ -50,7 +50,7 @@ from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
 from weave.features.services.sockets import count_connections, read_established_sockets
 from weave.features.services.state import ServiceState
-from weave.features.vip.feature import Vips
+from weave.features.vip.feature import VipFeature
 from weave.features.vip.handover import REBALANCE_DELAY_S
 from weave.hooks import AsyncHook, Hook
 from weave.ipam import Allocators
@@ -81,7 +81,7 @@ class Services:
         mesh: MeshService,
         me: PeerName,
         store: Store,
-        synced: InitialSync,
+        synced: InitialGossipSync,
         datapath: Datapath,
         ipam: Allocators | None,
         address_manager: AddressManager,
@@ -90,7 +90,7 @@ class Services:
         exposure: HostExposure,
         containers: Containers,
         endpoints: Callable[[], Iterable[Endpoint]],
-        vips: Vips,
+        vips: VipFeature,
         joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
     ) -> None:
         """`endpoints` lists the containers of all reachable hosts, and `joined_addresses` those of joined clusters."""
@@ -114,7 +114,7 @@ class Services:
         self._balancer = ClientBalancer(
             self._state, self._local_clients, lambda: {*self._container_addresses(), *joined_addresses()}
         )
-        self._inputs: tuple[PoolInputs, frozenset[PeerName]] | None = None
+        self._inputs: tuple[BackendPoolInputs, frozenset[PeerName]] | None = None
         """The inputs of the pools and the failed VIP owners at the last pass."""
         self._changed: set[str] = set()
         """The services whose pools must be recomputed."""
@@ -140,7 +140,7 @@ class Services:
         self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, state.definitions, self._definitions_changed)
         self._registry = ServiceRegistry(state, self._definitions, me, address_manager, reserve, self._external_ips)
         self._backends = GossipTable(mesh, me, BACKENDS, state.backend_table, self._services_changed)
-        self._drains = Drains(
+        self._drains = BackendDrainTable(
             state, mesh, me, store, self._name_registrar, self._endpoints, self._reselect_all_backends
         )
 
@@ -163,7 +163,7 @@ class Services:
             impact="unused service IPs are not released",
         )
 
-    def _subscribe(self, vips: Vips, exposure: HostExposure) -> None:
+    def _subscribe(self, vips: VipFeature, exposure: HostExposure) -> None:
         vips.controller.subscribe(self._sync.trigger)
         vips.drain.on_changed.subscribe(self.drain_host)
         vips.drain.services.subscribe(self.reports)
@@ -187,7 +187,7 @@ class Services:
             capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True},
             peers_changed=self._peers_changed,
             containers_changed=self.containers_changed,
-            prepare_container=self.prepare_container,
+            prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,
             warnings=self._warnings,
             explain_unreachable=self._explain_failure,
@@ -319,7 +319,7 @@ class Services:
         """Wait until all local backends are health-checked and the load balancer tables have been reconciled once."""
         await self._is_ready.wait()
 
-    async def prepare_container(self, attachment: ContainerAttachment) -> None:
+    async def wait_until_services_reachable(self, attachment: ContainerAttachment) -> None:
         """Wait until a new container can reach services, for at most `ATTACH_TIMEOUT_S`."""
         definitions = self._state.definitions
         if attachment.netns is not None and (self._state.imported or any(map(definitions.get, definitions.all_keys()))):
@@ -376,7 +376,7 @@ class Services:
         """Health-check the local backends and keep the load balancer tables up to date, until cancelled."""
         async with trio.open_nursery() as nursery:
             for table in (self._balancer.host_client, self._balancer.inbound):
-                table.adopt()
+                table.adopt_existing_table()
                 nursery.start_soon(table.run)
             nursery.start_soon(self._balancer.tables.conntrack.run)
             await nursery.start(self._selection.run)
@@ -413,7 +413,7 @@ class Services:
             self._publish_backends()
 
     async def _check_backends(self) -> None:
-        await self._local.run_due_checks(self._nursery, self._checks.trigger)
+        await self._local.run_due_health_checks(self._nursery, self._checks.trigger)
         self._checks.trigger_at(self._local.next_check_at)
         self._has_checked = True
         self._publish_backends()
@@ -439,9 +439,9 @@ class Services:
         failed = self._vips.controller.failed_peers()
         now = trio.current_time()
         routed = (
-            hosts if self._exposure.is_gateway else UsableHosts(self._me, frozenset({self._me}))
+            hosts if self._exposure.is_gateway else UsableBackendHosts(self._me, frozenset({self._me}))
         )  # cannot masquerade
-        inputs = PoolInputs(
+        inputs = BackendPoolInputs(
             hosts,
             routed if self._exposure.is_exposed else None,
             Client("", "", "", tuple(self._datapath.bridge_addresses())),
@@ -458,7 +458,7 @@ class Services:
                 self._down_since[name] = since
         self._external_ips.update(names, hosts, failed)
         self._balancer.update(names, inputs)
-        await self._balancer.apply()
+        await self._balancer.sync_container_tables()
         self._schedule_repair()
         if self._balancer.tables.load_error is not None:
             raise self._balancer.tables.load_error
@@ -484,9 +484,9 @@ class Services:
         self._reselect_all_backends()
         self._sync.trigger()
 
-    def _usable_hosts(self) -> UsableHosts:
+    def _usable_hosts(self) -> UsableBackendHosts:
         reachable = self._peers.reachable
-        return UsableHosts(self._me, reachable | {self._me}, self._peers.update(reachable, trio.current_time()))
+        return UsableBackendHosts(self._me, reachable | {self._me}, self._peers.update(reachable, trio.current_time()))
 
     def _have_all_hosts_reported_backends(self) -> bool:
         """Return whether all hosts that own IP ranges have reported their backends, or the wait has timed out."""

@@ -60,7 +60,7 @@ def find_container(service: str, selector: str, containers: Mapping[str, Collect
     return matches[0]
 
 
-class Drains:
+class BackendDrainTable:
     """Drains and undrains the backends of services, and publishes each drain in the gossip channel `drains`."""
 
     def __init__(

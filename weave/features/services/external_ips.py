@@ -7,11 +7,11 @@ from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceSpec
 from weave.errors import LocalError
-from weave.features.services.balancing import UsableHosts, external_pools
+from weave.features.services.balancing import UsableBackendHosts, external_pools
 from weave.features.services.gossip import Service
 from weave.features.services.state import ServiceState
 from weave.features.vip.election import VipRequest, merge_requests
-from weave.features.vip.feature import Vips
+from weave.features.vip.feature import VipFeature
 from weave.names import PeerName
 
 SOURCE = "services"
@@ -23,7 +23,11 @@ class ExternalIps:
     """Allocates the external IPs of services, and requests a VIP for each external IP."""
 
     def __init__(
-        self, state: ServiceState, vips: Vips, external_range: AddressRanges, container_ranges: Iterable[IPNetwork]
+        self,
+        state: ServiceState,
+        vips: VipFeature,
+        external_range: AddressRanges,
+        container_ranges: Iterable[IPNetwork],
     ) -> None:
         self._state = state
         self._vips = vips.controller
@@ -32,7 +36,7 @@ class ExternalIps:
         self._container_ranges = tuple(container_ranges)
         self._names: set[str] = set()
         """The services that have external IPs."""
-        self._dnat.expect_pool_source(SOURCE)
+        self._dnat.add_pending_pool_source(SOURCE)
 
     async def allocate(self, spec: ServiceSpec) -> tuple[IPAddress, ...]:
         """Return the external IPs for a new or changed service; raise `LocalError` if they are not available."""
@@ -42,7 +46,7 @@ class ExternalIps:
         for address in addresses:
             self._check_external_ip(spec, address)
             if address not in current:
-                await self._vips.check_available(address)
+                await self._vips.check_address_available(address)
         if ANY in spec.external_ips:
             explicit = {*addresses, *(() if present is None else _explicit_external_ips(present.spec))}
             addresses += [
@@ -50,9 +54,11 @@ class ExternalIps:
             ] or await self._allocate_from_range()
         return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
 
-    def update(self, names: Collection[str], hosts: UsableHosts, failed: frozenset[PeerName]) -> None:
+    def update(self, names: Collection[str], hosts: UsableBackendHosts, failed: frozenset[PeerName]) -> None:
         """Update the backend pools and VIP requests of these services, excluding backends on `failed` hosts."""
-        hosts = UsableHosts(hosts.me, hosts.reachable - failed, hosts.recently_reachable | (hosts.reachable & failed))
+        hosts = UsableBackendHosts(
+            hosts.me, hosts.reachable - failed, hosts.recently_reachable | (hosts.reachable & failed)
+        )
         services = {
             name: service for name, service in self._state.services_by_name(names).items() if service.external_ips
         }
@@ -64,7 +70,7 @@ class ExternalIps:
         if removed or services:
             self._names = (self._names - removed).union(services)
             self._request_vips()
-        self._dnat.set_pool_source_ready(SOURCE)
+        self._dnat.mark_pool_source_ready(SOURCE)
 
     def _request_vips(self) -> None:
         requests: dict[IPAddress, list[VipRequest]] = {}

@@ -99,7 +99,7 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
         spec = service.spec
         body |= {
             "a": [str(address) for address in service.addresses],
-            "p": [str(port) for port in legacy_ports(spec.ports)],
+            "p": [str(port) for port in ports_for_older_routers(spec.ports)],
             "m": spec.selector,
             "c": str(legacy_health_check(spec.health_check)),
             "s": spec.is_sticky,
@@ -123,7 +123,7 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
     return pack(body)
 
 
-def legacy_ports(ports: Sequence[ServicePort]) -> list[ServicePort]:
+def ports_for_older_routers(ports: Sequence[ServicePort]) -> list[ServicePort]:
     """Return the port list for older routers, with port ranges expanded to at most `MAX_PORTS` single ports."""
     further = (
         published.single_port_mapping(port)

@@ -48,7 +48,7 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
         return NO_NAMESPACE
     with trio.move_on_after(spec.timeout_s), trio.socket.from_stdlib_socket(opened) as connection:
         try:
-            return await _probe_backend(connection, address, spec)
+            return await _run_health_check(connection, address, spec)
         except (OSError, trio.BrokenResourceError) as exc:
             raise_if_exhausted(exc)
             return _describe_error(exc)
@@ -84,7 +84,7 @@ def _open_socket(
     return opened
 
 
-async def _probe_backend(connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck) -> str:
+async def _run_health_check(connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck) -> str:
     await connection.connect((str(address), spec.port))
     if spec.kind == "tcp":
         return ""

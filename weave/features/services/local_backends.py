@@ -80,13 +80,13 @@ class LocalBackends:
         for attachment in attachments:
             names = names_of(attachment)
             for name, service in services.items():
-                if not service.spec.has_backend(names, attachment.labels):
+                if not service.spec.selects_container(names, attachment.labels):
                     continue
                 networks = [address.network for address in service.addresses]
                 for ip in [address.ip for address in attachment.addresses if address.network in networks]:
                     self._members.setdefault(name, {})[ip] = _update_backend(before[name].get(ip), service, attachment)
 
-    async def run_due_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
+    async def run_due_health_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
         """Run the health checks that are due.
 
         A check with a long timeout must not delay the other checks. It runs in `background`, if that nursery is given,

@@ -3,7 +3,7 @@
 from functools import partial
 
 from weave.api.address_request import parse_address_requests
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.api.services import (
     MAX_CHECK_INTERVAL_S,
@@ -19,22 +19,24 @@ from weave.features.services.controller import Services
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
 _SERVICE_FIELDS = (
-    Field(
+    ArgumentSpec(
         "ports",
         FieldType.TEXTS,
         "The ports, as PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp].",
         ("80:8080",),
         required=True,
     ),
-    Field(
+    ArgumentSpec(
         "of",
         FieldType.TEXT,
         "The backends: a DNS name, or label:KEY=VALUE. The default is the name of the service.",
         "web",
     ),
-    Field("check", FieldType.TEXT, "The health check: tcp, http:/PATH, https:/PATH or none.", "http:/health"),
-    Field("check_host", FieldType.TEXT, "The Host header and TLS server name of the health check.", "shop.example.com"),
-    Field(
+    ArgumentSpec("check", FieldType.TEXT, "The health check: tcp, http:/PATH, https:/PATH or none.", "http:/health"),
+    ArgumentSpec(
+        "check_host", FieldType.TEXT, "The Host header and TLS server name of the health check.", "shop.example.com"
+    ),
+    ArgumentSpec(
         "check_interval",
         FieldType.NUMBER,
         "The seconds between two health checks.",
@@ -42,7 +44,7 @@ _SERVICE_FIELDS = (
         minimum=1,
         maximum=MAX_CHECK_INTERVAL_S,
     ),
-    Field(
+    ArgumentSpec(
         "check_timeout",
         FieldType.NUMBER,
         "The timeout of a health check, in seconds.",
@@ -50,19 +52,19 @@ _SERVICE_FIELDS = (
         minimum=1,
         maximum=MAX_CHECK_TIMEOUT_S,
     ),
-    Field("sticky", FieldType.FLAG, "Keep each client on the same backend.", example=True),
-    Field("near", FieldType.FLAG, "Prefer backends on the client's host.", example=True),
-    Field(
+    ArgumentSpec("sticky", FieldType.FLAG, "Keep each client on the same backend.", example=True),
+    ArgumentSpec("near", FieldType.FLAG, "Prefer backends on the client's host.", example=True),
+    ArgumentSpec(
         "addresses",
         FieldType.TEXTS,
         "The service IPs, as in `weave attach`. The default is one from the default subnet.",
         ("net:default",),
     ),
-    Field(
+    ArgumentSpec(
         "external_ips", FieldType.TEXTS, "The external IPs, or `any` for one from --external-range.", ("192.168.1.50",)
     ),
     *OWNER_FIELDS,
-    Field("outside", FieldType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
+    ArgumentSpec("outside", FieldType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
 )
 
 
@@ -141,14 +143,14 @@ def operations(controller: Services) -> tuple[Operation, ...]:
             deadline_s=WAIT_DEADLINE_S,
             may_wait=True,
             fields=(
-                Field(
+                ArgumentSpec(
                     "container",
                     FieldType.TEXT,
                     "The backend: a container ID, name or IP address.",
                     "web1",
                     required=True,
                 ),
-                Field("undo", FieldType.FLAG, "Send new connections to the backend again.", example=True),
+                ArgumentSpec("undo", FieldType.FLAG, "Send new connections to the backend again.", example=True),
             ),
         ),
         Operation(

@@ -21,11 +21,11 @@ async def read_established_sockets(containers: Iterable[Client]) -> Sockets:
         if isinstance(result, WeaveError):
             raise_if_exhausted(result)
         else:
-            sockets.update(count_established(result))
+            sockets.update(count_established_sockets(result))
     return sockets
 
 
-def count_established(sockets: Iterable[TcpSocket]) -> Sockets:
+def count_established_sockets(sockets: Iterable[TcpSocket]) -> Sockets:
     """Count the established sockets, except a container's connections to its own address, such as health checks."""
     return Counter(
         (local, port) for local, port, remote, _, state in sockets if state == TCP_ESTABLISHED and remote != local

@@ -41,7 +41,7 @@ CONNTRACK_DEBOUNCE_S = 0.5
 """Lets a burst of new services share one conntrack scan, which takes milliseconds for each container."""
 
 
-class LoadState(Enum):
+class TableLoadState(Enum):
     """The load state of a container's load balancer table in the kernel."""
 
     MISSING = auto()
@@ -56,7 +56,7 @@ class _ContainerTable:
     """The load balancer table of one container."""
 
     frontend_table: FrontendTable = field(default_factory=lambda: FrontendTable(SERVICES))
-    load_state: LoadState = LoadState.MISSING
+    load_state: TableLoadState = TableLoadState.MISSING
     can_update_incrementally: bool = False
     """Whether `frontend_table` has had all changes of the pools."""
     ruleset_generation: int = 0
@@ -66,12 +66,12 @@ class _ContainerTable:
     @property
     def needs_load(self) -> bool:
         """Return whether this container's table is missing or outdated, so that `nft` has to load it."""
-        return self.load_state is LoadState.OUTDATED or (
-            self.load_state is LoadState.MISSING and bool(self.frontend_table.frontends)
+        return self.load_state is TableLoadState.OUTDATED or (
+            self.load_state is TableLoadState.MISSING and bool(self.frontend_table.frontends)
         )
 
 
-class ClientTables:
+class ClientBalancerTables:
     """Owns the table `weave_services` in each container."""
 
     def __init__(self) -> None:
@@ -95,13 +95,14 @@ class ClientTables:
     def is_empty(self) -> bool:
         """Return whether all containers' tables are known to be absent, and to have no frontends to load."""
         return self._has_tracked_all and not any(
-            table.frontend_table.frontends or table.load_state is LoadState.LOADED for table in self._tables.values()
+            table.frontend_table.frontends or table.load_state is TableLoadState.LOADED
+            for table in self._tables.values()
         )
 
     @property
     def clients(self) -> list[Client]:
         """Return the containers whose load balancer table is loaded."""
-        return [client for client, table in self._tables.items() if table.load_state is LoadState.LOADED]
+        return [client for client, table in self._tables.items() if table.load_state is TableLoadState.LOADED]
 
     def frontend_table(self, client: Client) -> FrontendTable:
         """Return the frontends and backends in a container's load balancer table."""
@@ -123,7 +124,9 @@ class ClientTables:
         """
         async with self._lock:
             self._tables |= {
-                client: _ContainerTable(load_state=LoadState.OUTDATED) if isinstance(adopted, WeaveError) else adopted
+                client: _ContainerTable(load_state=TableLoadState.OUTDATED)
+                if isinstance(adopted, WeaveError)
+                else adopted
                 for client, adopted in (
                     await run_in_client_namespaces(
                         [client for client in clients if client not in self._tables], _adopt_table
@@ -143,14 +146,14 @@ class ClientTables:
             transactions = {}
             for client, changed in changes.items():
                 table = self._tables[client]
-                if table.load_state is LoadState.LOADED and table.frontend_table.needs_rule_reload(changed):
-                    table.load_state = LoadState.OUTDATED
+                if table.load_state is TableLoadState.LOADED and table.frontend_table.needs_rule_reload(changed):
+                    table.load_state = TableLoadState.OUTDATED
                 self._request_conntrack_scan(
                     client, (frontend for frontend in changed if frontend not in table.frontend_table.frontends)
                 )
                 table.can_update_incrementally = True
                 updates = table.frontend_table.apply(changed)
-                if table.load_state is LoadState.LOADED and (pending := [*updates]):
+                if table.load_state is TableLoadState.LOADED and (pending := [*updates]):
                     transactions[client] = pending
             await self._run_transactions(transactions)
             await self._load_tables(changes)
@@ -162,13 +165,13 @@ class ClientTables:
                 table = self._tables[client]
                 if table.frontend_table.frontends:
                     continue
-                table.load_state = LoadState.OUTDATED  # stays if this task is cancelled
+                table.load_state = TableLoadState.OUTDATED  # stays if this task is cancelled
                 try:
                     await self._run_nft(client, _delete_table)
                 except WeaveError as exc:
                     self._record_failure(client, exc)
                     continue
-                table.load_state = LoadState.MISSING
+                table.load_state = TableLoadState.MISSING
 
     async def repair(self) -> None:
         """Reload each container's load balancer table if another program has changed it, or an earlier load failed."""
@@ -181,7 +184,7 @@ class ClientTables:
                     "another program changed an nftables table in a container; restoring it",
                     extra=fields(table=SERVICES, container=short_id(client.container)),
                 )
-                self._tables[client].load_state = LoadState.OUTDATED
+                self._tables[client].load_state = TableLoadState.OUTDATED
             await self._load_tables(self._tables)
 
     async def _run_transactions(self, transactions: Mapping[Client, Iterable[list[Message]]]) -> None:
@@ -190,10 +193,10 @@ class ClientTables:
                 netlink.transact(transaction, "update the backends of services")
 
         for client in transactions:
-            self._tables[client].load_state = LoadState.OUTDATED  # stays if this task is cancelled
+            self._tables[client].load_state = TableLoadState.OUTDATED  # stays if this task is cancelled
         for client, error in (await run_in_client_namespaces(transactions, transact)).items():
             if error is None:
-                self._tables[client].load_state = LoadState.LOADED
+                self._tables[client].load_state = TableLoadState.LOADED
 
     async def _load_tables(self, clients: Iterable[Client]) -> None:
         """Load each missing or outdated container table with `nft`.
@@ -203,8 +206,8 @@ class ClientTables:
         self.load_error = None
         for client in [client for client in clients if self._tables[client].needs_load]:
             table = self._tables[client]
-            is_new = table.load_state is LoadState.MISSING
-            table.load_state = LoadState.OUTDATED
+            is_new = table.load_state is TableLoadState.MISSING
+            table.load_state = TableLoadState.OUTDATED
             try:
                 await self._run_nft(
                     client, partial(load_table, content=table.frontend_table.frontends, is_filled=not is_new)
@@ -212,10 +215,10 @@ class ClientTables:
             except WeaveError as exc:
                 self._record_failure(client, exc)
                 continue
-            table.load_state = LoadState.LOADED
+            table.load_state = TableLoadState.LOADED
             table.failing_since = None
             self.problems.pop(client, None)
-            await self._run_transactions({client: table.frontend_table.populate_transactions()} if is_new else {})
+            await self._run_transactions({client: table.frontend_table.initial_fill_transactions()} if is_new else {})
             self._request_conntrack_scan(client, table.frontend_table.frontends)
 
     def _request_conntrack_scan(self, client: Client, frontends: Iterable[Frontend]) -> None:
@@ -288,7 +291,7 @@ def _adopt_table(_client: Client, netlink: Netlink) -> _ContainerTable:
         frontends = read_table(kernel, SERVICES)
         table = _ContainerTable(FrontendTable(SERVICES, frontends))
         table.load_state = (
-            LoadState.LOADED if frontends is not None and _is_intact(table, netlink) else LoadState.OUTDATED
+            TableLoadState.LOADED if frontends is not None and _is_intact(table, netlink) else TableLoadState.OUTDATED
         )
         return table
 

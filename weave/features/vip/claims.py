@@ -5,21 +5,21 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from weave.addresses import IPAddress
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.replicated import GossipTable
-from weave.features.vip.election import Claim
-from weave.features.vip.gossip import CLAIMS, HOST_KEY, HOSTS, HostEntry
+from weave.features.vip.election import VipClaim
+from weave.features.vip.gossip import CLAIMS, HOST_KEY, HOSTS, VipHostEntry
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 
 
-class Claims:
+class VipClaimTable:
     """Gossips this host's MACs and its claims in the VIP election, and stores the MACs and claims of its peers."""
 
     def __init__(self, mesh: MeshService, me: PeerName, on_changed: Callable[[], None]) -> None:
         self._me = me
         self._on_changed = on_changed
-        self._claims = PerPeerMap[IPAddress, Claim]()
-        self._hosts = PerPeerMap[bytes, HostEntry]()
+        self._claims = PerPeerMap[IPAddress, VipClaim]()
+        self._hosts = PerPeerMap[bytes, VipHostEntry]()
         self._claim_gossip = GossipTable(mesh, me, CLAIMS, self._claims, self._claims_changed)
         self._host_gossip = GossipTable(mesh, me, HOSTS, self._hosts, lambda _keys: on_changed())
         self._ever_owned: set[IPAddress] = set()
@@ -29,13 +29,13 @@ class Claims:
         """Return the number of invalid gossip entries received."""
         return self._claim_gossip.refused + self._host_gossip.refused
 
-    def for_vip(self, vip: IPAddress) -> Mapping[PeerName, Claim]:
+    def for_vip(self, vip: IPAddress) -> Mapping[PeerName, VipClaim]:
         """Return the claims for a VIP, by host."""
         return self._claims.entries(vip)
 
-    def local_claim(self, vip: IPAddress) -> Claim:
+    def local_claim(self, vip: IPAddress) -> VipClaim:
         """Return this host's claim for a VIP."""
-        return self.for_vip(vip).get(self._me, Claim())
+        return self.for_vip(vip).get(self._me, VipClaim())
 
     def claimed_vips(self) -> Collection[IPAddress]:
         """Return the VIPs for which this host has published a claim."""
@@ -62,11 +62,11 @@ class Claims:
         self._host_gossip.receive([change for change in changes if change.key == HOST_KEY])
         self._claim_gossip.receive([change for change in changes if change.key != HOST_KEY])
 
-    def publish(self, vip: IPAddress, claim: Claim | None) -> None:
+    def publish(self, vip: IPAddress, claim: VipClaim | None) -> None:
         """Publish this host's claim if it has changed. None withdraws the claim."""
         self._claim_gossip.publish(vip, claim)
 
-    def publish_host_entry(self, entry: HostEntry) -> None:
+    def publish_host_entry(self, entry: VipHostEntry) -> None:
         """Publish this host's MACs and drain flag if they have changed."""
         self._host_gossip.publish(HOST_KEY, entry)
 

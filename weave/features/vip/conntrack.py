@@ -89,7 +89,7 @@ def _resolve_collision(netlink: Netlink, entry: NatEntry, creation: Message) -> 
         present = _find_entry(netlink, entry.reply_tuple)
         if present is None or present.has_nat:  # without NAT, it tracks this connection behind the other host's DNAT
             return
-    elif not nat_entries.supersedes(entry, present):
+    elif not nat_entries.supersedes_local_entry(entry, present):
         return
     if nat_entries.has_same_nat(present, entry) and present.tcp_state == entry.tcp_state:
         _update_entries(netlink, [conntrack.set_timeout(entry.original_tuple, min(entry.timeout_s, MAX_TIMEOUT_S))])
@@ -134,11 +134,12 @@ def delete_shadowing_entries(vips: Collection[IPAddress]) -> None:
         ]
         matches = [(_find_entry(netlink, entry.original_tuple), entry) for entry in entries]
         delete_entries(
-            netlink, [present for present, entry in matches if present and nat_entries.is_shadowing(present, entry)]
+            netlink,
+            [present for present, entry in matches if present and nat_entries.is_shadowing_snat_entry(present, entry)],
         )
 
 
-def refresh_established(entries: Sequence[NatEntry]) -> list[bool]:
+def refresh_established_timeouts(entries: Sequence[NatEntry]) -> list[bool]:
     """Return whether each connection is established on this host, and restore the timeout of those that are.
 
     A host that sees only one direction takes all data for unacknowledged, and would drop the entry after five minutes.

@@ -26,14 +26,19 @@ from weave.api.vip import VipReport, invalid_vip_error, unowned_vip_warnings
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.synced import SYNC_TIMEOUT_S, InitialSync
+from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import LocalError, WeaveError
 from weave.features.vip import election
-from weave.features.vip.claims import Claims
-from weave.features.vip.election import Claim, ElectionAction, VipRequest, claimant_of, owner_of, rank_candidates
-from weave.features.vip.eligibility import HostState, Nic, default_route_ineligibility, forwarding_ineligibility
-from weave.features.vip.failover import FailureDetector, MonitoredVips
-from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostEntry
+from weave.features.vip.claims import VipClaimTable
+from weave.features.vip.election import ElectionAction, VipClaim, VipRequest, claimant_of, owner_of, rank_candidates
+from weave.features.vip.eligibility import (
+    HostEligibilityState,
+    Nic,
+    default_route_ineligibility,
+    forwarding_ineligibility_reason,
+)
+from weave.features.vip.failover import FailureDetector, MonitoredVipGroup
+from weave.features.vip.gossip import CHANNEL, MAX_MACS, VipHostEntry
 from weave.features.vip.handover import ConnectionHandover, Receivers
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, VipInterfaces
 from weave.features.vip.reasons import BY_BGP, DRAINED, EXCLUDED, NO_INTERFACE, PARTITIONED, Reason, ReasonCode
@@ -67,7 +72,7 @@ class VipController:
     """Runs the election for all requested VIPs, and configures the VIPs that this host owns."""
 
     def __init__(
-        self, settings: Settings, mesh: MeshService, me: PeerName, exposure: HostExposure, synced: InitialSync
+        self, settings: Settings, mesh: MeshService, me: PeerName, exposure: HostExposure, synced: InitialGossipSync
     ) -> None:
         self._settings = settings
         self._mesh = mesh
@@ -77,12 +82,12 @@ class VipController:
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
         self._interfaces = VipInterfaces(settings.bridge, settings.container_ranges, self._handle_dad_probe)
         self._detector = FailureDetector(mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips)
-        self._claims = Claims(mesh, me, self._notify_subscribers)
+        self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
         self._requests: dict[str, Mapping[IPAddress, VipRequest]] = {}
         self._merged_requests: dict[IPAddress, VipRequest] = {}
         """The combined request of all features for each VIP, sorted by VIP."""
         self._required_tables: dict[str, Reconciler] = {}
-        self._host: HostState | None = None
+        self._host: HostEligibilityState | None = None
         """The conditions at the last election."""
         self._backoffs: dict[IPAddress, tuple[Reason, float]] = {}
         """Why this host failed to acquire the VIP, and the end of the backoff."""
@@ -121,7 +126,7 @@ class VipController:
         return Component(
             name="VIPs",
             tasks=(self.run, rpc.run),
-            leave=self.shut_down,
+            on_graceful_shutdown=self.shut_down,
             channel_handlers={CHANNEL: self._receive_claims},
             message_handlers={CHANNEL: rpc.receive_message},
             peers_changed=lambda _reachable: self._election.trigger(),
@@ -156,7 +161,7 @@ class VipController:
         self._is_drained = is_drained
         self._publish_host_entry()
 
-    def keep_at_shutdown(self, vips: Collection[IPAddress]) -> None:
+    def keep_vips_at_shutdown(self, vips: Collection[IPAddress]) -> None:
         """Keep these VIPs on this host while the router restarts. VIPs that other hosts own are ignored.
 
         VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
@@ -181,7 +186,7 @@ class VipController:
         is_anycast = self._claims.local_claim(vip).ineligibility == BY_BGP
         return self.owner(vip) or (None if is_anycast else self._last_owners.get(vip))
 
-    def advertisers(self, vip: IPAddress) -> frozenset[PeerName]:
+    def bgp_advertisers(self, vip: IPAddress) -> frozenset[PeerName]:
         """Return the hosts that may advertise a VIP by BGP, including those whose routers are restarting."""
         return frozenset(peer for peer, claim in self._claims.for_vip(vip).items() if claim.ineligibility == BY_BGP)
 
@@ -240,7 +245,7 @@ class VipController:
         peer = self._claims.peer_with_mac(user)
         return user if peer is None else f"the host {self._nickname(peer)}"
 
-    async def check_available(self, address: IPAddress) -> None:
+    async def check_address_available(self, address: IPAddress) -> None:
         """Raise `LocalError` if an address cannot become a VIP, or `Conflict` if it is in use."""
         is_reserved = (
             address.packed[0] == 0 or address.packed == b"\xff" * 4
@@ -337,11 +342,11 @@ class VipController:
             self._election.trigger()
 
     def _publish_host_entry(self) -> None:
-        self._claims.publish_host_entry(HostEntry(frozenset(self._interfaces.lan.macs[:MAX_MACS]), self._is_drained))
+        self._claims.publish_host_entry(VipHostEntry(frozenset(self._interfaces.lan.macs[:MAX_MACS]), self._is_drained))
 
-    def _read_host_state(self) -> HostState:
+    def _read_host_state(self) -> HostEligibilityState:
         exposed = frozenset(filter(self._exposure.is_exposed_for_ip_version, (4, 6)))
-        return HostState(
+        return HostEligibilityState(
             self._exposure.bridge_subnets,
             exposed,
             frozenset(filter(is_forwarding, exposed)),
@@ -350,7 +355,7 @@ class VipController:
             frozenset(filter(self._interfaces.has_default_route, exposed)),
         )
 
-    def _ineligibility_reason(self, vip: IPAddress, host: HostState) -> Reason | None:
+    def _ineligibility_reason(self, vip: IPAddress, host: HostEligibilityState) -> Reason | None:
         """Return why this host is ineligible to own a VIP; None if it is eligible."""
         request = self._merged_requests[vip]
         nic = self._interfaces.nic_or_reason(vip)
@@ -366,9 +371,9 @@ class VipController:
         claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer in reachable}
         if self._are_backends_unreachable(vip) and any(claim.ineligibility == PARTITIONED for claim in claims.values()):
             return PARTITIONED  # `_handle_dad_probe` has proved the partition, on this host or on a peer on this side
-        errors = [error for source, error in host.table_errors.items() if vip in self._requests.get(source, ())]
+        errors = [error for source, error in host.nft_table_errors.items() if vip in self._requests.get(source, ())]
         return (
-            forwarding_ineligibility(vip, request, host, self._settings.ipalloc_default_subnet)
+            forwarding_ineligibility_reason(vip, request, host, self._settings.ipalloc_default_subnet)
             or (Reason(ReasonCode.OTHER, (errors[0],)) if errors else None)
             or self._backoff_reason(vip)
             or default_route_ineligibility(vip, host, (claim for peer, claim in claims.items() if peer != self._me))
@@ -426,12 +431,12 @@ class VipController:
     async def shut_down(self) -> None:
         """Withdraw this host's VIP claims, so that the standbys take over without a timeout.
 
-        The VIPs that were passed to `keep_at_shutdown` stay on this host.
+        The VIPs that were passed to `keep_routes_at_shutdown` stay on this host.
         """
         self.kept_vips &= self.owned_vips()
         successors = self._find_successors(self.owned_vips() - self.kept_vips)
         try:
-            await self.handover.send_entries(successors)
+            await self.handover.send_conntrack_entries(successors)
             await self._withdraw_claims_at_shutdown()
             await self._finish_handover(successors)
         except WeaveError as exc:
@@ -477,13 +482,13 @@ class VipController:
         self._detector.set_monitored_vips(
             self._group_monitored_vips(vip for vip, action in actions.items() if action is ElectionAction.MONITOR)
         )
-        self._record_owners()
+        self._record_vip_owners()
         before = self._contested_vips
         self._contested_vips = {vip for vip in self.owned_vips() if self.superseded_owners(vip)}
         for vip in before - self._contested_vips:  # clients may have cached the MAC of the other owner
             self._interfaces.announce(vip)
 
-    def _claim_adopted_vip(self, vip: IPAddress, host: HostState) -> None:
+    def _claim_adopted_vip(self, vip: IPAddress, host: HostEligibilityState) -> None:
         """Claim a VIP of the previous router process, unless a reachable peer has taken it over.
 
         The claim does not wait for the sync, because peers that restart at the same time would elect another owner.
@@ -494,9 +499,9 @@ class VipController:
         elif claimant_of(vip, self._claims.for_vip(vip)) != self._me:
             term = election.next_term(claims) + 1  # outranks a peer that claims the VIP at the same time
             has_default_route = vip.version in host.default_route_ip_versions
-            self._claims.publish(vip, Claim(term, is_owner=True, has_default_route=has_default_route))
+            self._claims.publish(vip, VipClaim(term, is_owner=True, has_default_route=has_default_route))
 
-    def _elect_vip_owner(self, vip: IPAddress, host: HostState, *, is_owned: bool) -> ElectionAction:
+    def _elect_vip_owner(self, vip: IPAddress, host: HostEligibilityState, *, is_owned: bool) -> ElectionAction:
         """Publish this host's claim for a VIP, and return the next action. The caller releases the VIP."""
         if vip in self._adopted_vips:
             if not self._synced.is_set():
@@ -523,7 +528,7 @@ class VipController:
             vip, self._me, self._claims.for_vip(vip), self._reachable_peers(), self._preferred_owners(vip)
         )
 
-    def _record_owners(self) -> None:
+    def _record_vip_owners(self) -> None:
         before = self._last_owners
         self._last_owners = {vip: owner for vip in self._merged_requests if (owner := self.last_owner(vip)) is not None}
         for vip, owner in self._last_owners.items() - before.items():
@@ -550,7 +555,7 @@ class VipController:
 
     async def _hand_over_vips(self, successors: Receivers) -> None:
         try:
-            await self.handover.send_entries(successors)
+            await self.handover.send_conntrack_entries(successors)
             released = {
                 vip: peers for vip, peers in successors.items() if self._decide_action(vip) is ElectionAction.RELEASE
             }
@@ -663,14 +668,17 @@ class VipController:
             self._record_conflict(vip, mac)
             return
         both = frozenset({self._me, peer})
-        if peer not in self._reachable_peers() and rank_candidates(vip, dict.fromkeys(both, Claim()), both)[0] == peer:
+        if (
+            peer not in self._reachable_peers()
+            and rank_candidates(vip, dict.fromkeys(both, VipClaim()), both)[0] == peer
+        ):
             self._release_vip(vip)
         else:
             self._interfaces.announce(vip)
 
     # --- failover ------------------------------------------------------------------------------------------------
 
-    def _group_monitored_vips(self, vips: Iterable[IPAddress]) -> list[MonitoredVips]:
+    def _group_monitored_vips(self, vips: Iterable[IPAddress]) -> list[MonitoredVipGroup]:
         """Group the monitored VIPs by owner and NIC, so that one probe covers each group."""
         groups = dict[tuple[PeerName, Nic, IPAddress | None], list[IPAddress]]()
         reachable = self._reachable_peers()
@@ -680,11 +688,13 @@ class VipController:
             if owner is not None and nic is not None:
                 groups.setdefault((owner, nic, None if owner in reachable else vip), []).append(vip)
         return [
-            MonitoredVips(owner, nic, tuple(members), single is not None and not self._are_backends_unreachable(single))
+            MonitoredVipGroup(
+                owner, nic, tuple(members), single is not None and not self._are_backends_unreachable(single)
+            )
             for (owner, nic, single), members in groups.items()
         ]
 
-    def _take_over_vips(self, group: MonitoredVips) -> None:
+    def _take_over_vips(self, group: MonitoredVipGroup) -> None:
         log.warning(
             "failover: the VIP owner is not responding; taking over its VIPs",
             extra=fields(owner=self._nickname(group.owner), addresses=",".join(map(str, group.vips))),

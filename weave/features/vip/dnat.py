@@ -17,7 +17,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.errors import WeaveError
-from weave.features.balancing.connections import BackendTracker, PoolSnapshot
+from weave.features.balancing.connections import BackendPoolSnapshot, BackendTracker
 from weave.features.balancing.conntrack import end_stale_connections
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
@@ -28,7 +28,13 @@ from weave.features.vip.former_backends import find_connected_backends
 from weave.features.vip.handover import REBALANCE_DELAY_S
 from weave.features.vip.relay import find_relays, relay_tables
 from weave.features.vip.return_path import UnreachableHosts
-from weave.features.vip.ruleset import MAX_NEXT_HOPS, OVERFLOW, ReturnPath, new_backend_elements, return_path_tables
+from weave.features.vip.ruleset import (
+    MAX_NEXT_HOPS,
+    OVERFLOW,
+    ReturnPathConfig,
+    missing_backend_elements,
+    return_path_tables,
+)
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -82,9 +88,9 @@ class DnatController:
         self._registry = PoolRegistry()
         self._backends = BackendTracker()
         self._pending_sources: set[str] = set()
-        self._return_path: ReturnPath | None = None
+        self._return_path: ReturnPathConfig | None = None
         """None while the tables of the previous router process must stay unchanged."""
-        self._applied_path: ReturnPath | None = None
+        self._applied_path: ReturnPathConfig | None = None
         self._awaits_snat = False
         self._unreachable = UnreachableHosts()
         self._relayed_owners: Mapping[IPAddress, PeerName | None] = {}
@@ -145,11 +151,11 @@ class DnatController:
             warnings=self._warnings,
         )
 
-    def expect_pool_source(self, source: str) -> None:
-        """Keep the previous router process's DNAT tables until the feature `source` calls `set_pool_source_ready`."""
+    def add_pending_pool_source(self, source: str) -> None:
+        """Keep the previous router process's DNAT tables until the feature `source` calls `mark_pool_source_ready`."""
         self._pending_sources.add(source)
 
-    def set_pool_source_ready(self, source: str) -> None:
+    def mark_pool_source_ready(self, source: str) -> None:
         """Record that a feature has set all of its backend pools."""
         if source in self._pending_sources:
             self._pending_sources.remove(source)
@@ -160,7 +166,7 @@ class DnatController:
         if (
             self._return_path is not None
             and self._return_path.backends_by_frontend
-            and (added := new_backend_elements(self._return_path, pools))
+            and (added := missing_backend_elements(self._return_path, pools))
         ):
             # Another host may DNAT to a new backend before `nft` has updated the return path here.
             with suppress(WeaveError):  # the next pass reloads the table, and reports an error
@@ -208,7 +214,7 @@ class DnatController:
         await self._dnat.wait_until_applied()
         self._conntrack.trigger()
 
-    def _compute_return_path(self, changes: PoolChanges) -> ReturnPath:
+    def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
         pools = self._registry.pools
         changed = {*changes, *self._backends.former_backends}
@@ -224,7 +230,7 @@ class DnatController:
                 members[frontend] = pools[frontend].all_backends.union(self._backends.former_backends.get(frontend, ()))
             else:
                 members.pop(frontend, None)
-        return ReturnPath(
+        return ReturnPathConfig(
             members,
             frozenset(address for pool in pools.values() for address in pool.masqueraded_backends),
             self._ranges,
@@ -348,13 +354,13 @@ class DnatController:
         """Return the bridge MACs of the failed ingress hosts, to which replies must no longer be sent."""
         owners = self._vip_owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.superseded_owners, owners))
-        advertisers = frozenset[PeerName]().union(*map(self._vips.advertisers, owners))
+        advertisers = frozenset[PeerName]().union(*map(self._vips.bgp_advertisers, owners))
         dead = self._unreachable.dead_ingress_hosts(
             {*filter(None, owners.values())}, superseded, trio.current_time(), advertisers
         )
         return frozenset(map(bridge_mac, dead - {self._me}))
 
 
-def _end_stale_connections(snapshot: PoolSnapshot) -> None:
+def _end_stale_connections(snapshot: BackendPoolSnapshot) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
         end_stale_connections(netlink, snapshot)

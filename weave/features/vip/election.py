@@ -40,7 +40,7 @@ class VipRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class VipClaim:
     """A host's gossiped election state for one VIP: term, ownership and eligibility."""
 
     term: int = 0
@@ -85,14 +85,14 @@ def merge_requests(requests: Sequence[VipRequest]) -> VipRequest:
 def decide_action(
     vip: IPAddress,
     me: PeerName,
-    claims: Mapping[PeerName, Claim],
+    claims: Mapping[PeerName, VipClaim],
     reachable: frozenset[PeerName],
     preferred: frozenset[PeerName] = frozenset(),
 ) -> ElectionAction:
     """Return this host's next action in the election for a requested VIP."""
     order = rank_candidates(vip, claims, reachable | {me}, preferred)
     claimant = claimant_of(vip, claims)
-    if claims.get(me, Claim()).term:
+    if claims.get(me, VipClaim()).term:
         return ElectionAction.KEEP if claimant == me and me in order else ElectionAction.RELEASE
     if next((peer for peer in order if peer != claimant), None) != me:
         return ElectionAction.NONE
@@ -101,7 +101,7 @@ def decide_action(
 
 def rank_candidates(
     vip: IPAddress,
-    claims: Mapping[PeerName, Claim],
+    claims: Mapping[PeerName, VipClaim],
     reachable: frozenset[PeerName],
     preferred: frozenset[PeerName] = frozenset(),
 ) -> list[PeerName]:
@@ -110,18 +110,18 @@ def rank_candidates(
     return sorted(eligible & preferred or eligible, key=lambda peer: _rendezvous_hash(vip, peer), reverse=True)
 
 
-def claimant_of(vip: IPAddress, claims: Mapping[PeerName, Claim]) -> PeerName | None:
+def claimant_of(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
     """Return the host whose claim for a VIP has the highest election term, even if that host has failed."""
     claimed = [peer for peer, claim in claims.items() if claim.term]
     return max(claimed, key=lambda peer: (claims[peer].term, _rendezvous_hash(vip, peer)), default=None)
 
 
-def owner_of(vip: IPAddress, claims: Mapping[PeerName, Claim]) -> PeerName | None:
+def owner_of(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
     """Return the owner of a VIP, according to the claims."""
     return claimant_of(vip, {peer: claim for peer, claim in claims.items() if claim.is_owner})
 
 
-def next_term(claims: Mapping[PeerName, Claim]) -> int:
+def next_term(claims: Mapping[PeerName, VipClaim]) -> int:
     """Return the election term for this host's next claim of a VIP."""
     return 1 + max((claim.term for claim in claims.values()), default=0)
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.vip.election import Claim, VipRequest
+from weave.features.vip.election import VipClaim, VipRequest
 from weave.features.vip.reasons import NO_INTERFACE, Reason, ReasonCode
 from weave.netlink.constants import RT_SCOPE_UNIVERSE
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
@@ -29,7 +29,7 @@ class Nic:
 
 
 @dataclass(frozen=True, slots=True)
-class HostState:
+class HostEligibilityState:
     """The host-wide conditions for eligibility to own a VIP."""
 
     subnets: frozenset[IPNetwork]
@@ -39,7 +39,7 @@ class HostState:
     forwarded_ip_versions: frozenset[int]
     """The IP versions that the host forwards."""
     is_drained: bool
-    table_errors: Mapping[str, str]
+    nft_table_errors: Mapping[str, str]
     """The error of each feature whose nftables tables cannot be loaded."""
     default_route_ip_versions: frozenset[int] = frozenset()
     """The IP versions for which the host has a default route."""
@@ -130,8 +130,8 @@ class LanSnapshot:
         return ""
 
 
-def forwarding_ineligibility(
-    vip: IPAddress, request: VipRequest, host: HostState, defaults: Collection[IPNetwork]
+def forwarding_ineligibility_reason(
+    vip: IPAddress, request: VipRequest, host: HostEligibilityState, defaults: Collection[IPNetwork]
 ) -> Reason | None:
     """Return why this host cannot forward to the backends of a VIP, or None. `defaults` are the default subnets."""
     version = vip.version
@@ -149,7 +149,9 @@ def forwarding_ineligibility(
     return None
 
 
-def default_route_ineligibility(vip: IPAddress, host: HostState, others: Iterable[Claim]) -> Reason | None:
+def default_route_ineligibility(
+    vip: IPAddress, host: HostEligibilityState, others: Iterable[VipClaim]
+) -> Reason | None:
     """Return a reason if this host has no default route, while one of the `others` is eligible and has one."""
     if vip.version in host.default_route_ip_versions:
         return None

@@ -43,7 +43,7 @@ MAX_WITNESSES = 5
 
 
 @dataclass(frozen=True, slots=True)
-class MonitoredVips:
+class MonitoredVipGroup:
     """A group of VIPs with the same owner and NIC. The standby probes only the first VIP of the group."""
 
     owner: PeerName
@@ -81,7 +81,7 @@ class FailureDetector:
         me: PeerName,
         interfaces: VipInterfaces,
         is_answered: Callable[[IPAddress], Awaitable[bool]],
-        on_failed: Callable[[MonitoredVips], None],
+        on_failed: Callable[[MonitoredVipGroup], None],
     ) -> None:
         """Create the failure detector, which calls `on_failed` when the owner of a group of VIPs has failed.
 
@@ -92,11 +92,11 @@ class FailureDetector:
         self._interfaces = interfaces
         self._is_answered = is_answered
         self._on_failed = on_failed
-        self._watched: dict[MonitoredVips, _ProbeState] = {}
+        self._watched: dict[MonitoredVipGroup, _ProbeState] = {}
         self.rpc = RpcChannel(mesh, CHANNEL, self._answer_probe_request)
         self.reconciler = Reconciler("vip-monitor", self._monitor_owners, impact="VIPs may not fail over to this host")
 
-    def set_monitored_vips(self, groups: Sequence[MonitoredVips]) -> None:
+    def set_monitored_vips(self, groups: Sequence[MonitoredVipGroup]) -> None:
         """Replace the groups of VIPs whose owners this host monitors."""
         self._watched = {group: self._watched.get(group) or _ProbeState() for group in groups}
         if groups:
@@ -126,7 +126,7 @@ class FailureDetector:
                 for group, probes in suspects:
                     nursery.start_soon(self._confirm_failure, group, probes)
 
-    def _probe_owner(self, group: MonitoredVips, probes: _ProbeState) -> bool:
+    def _probe_owner(self, group: MonitoredVipGroup, probes: _ProbeState) -> bool:
         """Check the reply to the last probe of a VIP, and probe again; return whether too many replies are missing."""
         prober = self._interfaces.prober
         vip = group.vips[0]
@@ -143,11 +143,11 @@ class FailureDetector:
             probes.last_probe_number = probes.missed_count = 0
         return probes.missed_count >= MISSED_PROBES
 
-    async def _confirm_failure(self, group: MonitoredVips, probes: _ProbeState) -> None:
+    async def _confirm_failure(self, group: MonitoredVipGroup, probes: _ProbeState) -> None:
         """Ask the other peers to probe the VIP, and report the owner as failed if they also get no reply."""
         peers = self._reachable_peers()
         witnesses = sorted(peers - {group.owner})[:MAX_WITNESSES]
-        if group.owner in peers and await self._is_owner_slow(group, probes):
+        if group.owner in peers and await self._is_owner_slow_but_alive(group, probes):
             return
         results, _ = await call_all_hosts(
             {peer: peer for peer in (*witnesses, group.owner) if peer in peers},
@@ -157,7 +157,7 @@ class FailureDetector:
         if is_failure_confirmed(witnesses, results) and group in self._watched:
             self._on_failed(group)
 
-    async def _is_owner_slow(self, group: MonitoredVips, probes: _ProbeState) -> bool:
+    async def _is_owner_slow_but_alive(self, group: MonitoredVipGroup, probes: _ProbeState) -> bool:
         """Return whether a VIP's owner is slow rather than dead.
 
         A slow owner answers an ARP or NDP probe for its own IP, and has missed the VIP's probes for at most `LEASE_S`.

@@ -7,7 +7,7 @@ from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.config.settings import Settings
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.drain import HostDrain
@@ -19,7 +19,7 @@ from weave.names import PeerName
 from weave.net import Endpoint
 
 
-class Vips:
+class VipFeature:
     """Owns the controllers for the VIP election, DNAT, host drain and Kubernetes LoadBalancer services.
 
     The features for services and egress IPs request their VIPs from the attribute `controller`.
@@ -32,7 +32,7 @@ class Vips:
         me: PeerName,
         store: Store,
         exposure: HostExposure,
-        synced: InitialSync,
+        synced: InitialGossipSync,
         endpoints: Callable[[], Iterable[Endpoint]],
         *,
         drain_store: Store,
@@ -69,7 +69,9 @@ class Vips:
 
         The VIPs of LoadBalancer services always stay, because Kubernetes starts the router again.
         """
-        self.controller.keep_at_shutdown(self.controller.requested_vips() if is_restart else self.load_balancers.vips)
+        self.controller.keep_vips_at_shutdown(
+            self.controller.requested_vips() if is_restart else self.load_balancers.vips
+        )
 
     def advertised_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""

@@ -11,7 +11,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
-from weave.features.balancing.pools import Frontend, Target
+from weave.features.balancing.pools import BackendAddress, Frontend
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
@@ -20,7 +20,7 @@ from weave.system.tcp_sockets import TCP_LISTEN, TCP_TIME_WAIT, TcpSocket, read_
 
 
 async def find_connected_backends(
-    former: Mapping[Frontend, frozenset[Target]], attachments: Iterable[ContainerAttachment]
+    former: Mapping[Frontend, frozenset[BackendAddress]], attachments: Iterable[ContainerAttachment]
 ) -> set[IPAddress]:
     """Return the IPs of the former backends that may have open connections; raise `WeaveError` if that is unknown."""
     ports: dict[IPAddress, list[range]] = {}

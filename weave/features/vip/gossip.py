@@ -15,7 +15,7 @@ from weave.addresses import IPAddress, ip_address, mac_bytes
 from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, OwnerPolicy, parse_owner_policy
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
-from weave.features.vip.election import Claim
+from weave.features.vip.election import VipClaim
 from weave.features.vip.reasons import BY_BGP, PARTITIONED, TEMPLATES, Reason, ReasonCode
 from weave.wire import (
     Plain,
@@ -46,7 +46,7 @@ _CONFLICT_PREFIX = "the address is used by "
 
 
 @dataclass(frozen=True, slots=True)
-class HostEntry:
+class VipHostEntry:
     """A host's gossip entry for the VIP election: its MACs and its drain flag."""
 
     macs: frozenset[str]
@@ -62,7 +62,7 @@ def decode_vip(packed: bytes) -> IPAddress:
         raise WireError("invalid VIP: expected 4 or 16 bytes") from exc
 
 
-def encode_claim(claim: Claim) -> bytes:
+def encode_claim(claim: VipClaim) -> bytes:
     """Encode a host's claim for a VIP."""
     body: dict[str, Plain] = {"t": claim.term, "h": claim.is_owner, "p": "", "r": claim.has_default_route}
     if (reason := claim.ineligibility) is not None:
@@ -74,10 +74,10 @@ def encode_claim(claim: Claim) -> bytes:
     return pack(body)
 
 
-def decode_claim(value: bytes) -> Claim:
+def decode_claim(value: bytes) -> VipClaim:
     """Decode a host's claim for a VIP; raise `WireError` if it is invalid."""
     body = expect_map(unpack(value), "a VIP claim")
-    return Claim(
+    return VipClaim(
         expect_int(body.get("t"), "a term"),
         expect_bool(body.get("h"), "the owner flag"),
         _decode_reason(body),
@@ -113,15 +113,15 @@ def _decode_reason(body: Mapping[str, object]) -> Reason | None:
     return Reason(ReasonCode.OTHER, (text,)) if text else None
 
 
-def encode_host(entry: HostEntry) -> bytes:
+def encode_host(entry: VipHostEntry) -> bytes:
     """Encode a host's MACs and drain flag for gossip."""
     return pack({"m": [mac_bytes(mac) for mac in sorted(entry.macs)[:MAX_MACS]], "d": entry.is_drained})
 
 
-def decode_host(value: bytes) -> HostEntry:
+def decode_host(value: bytes) -> VipHostEntry:
     """Decode a host's MACs and drain flag; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the MACs of a host")
-    return HostEntry(
+    return VipHostEntry(
         frozenset(
             expect_bytes(mac, "a MAC", size=MAC_BYTES).hex(":")
             for mac in expect_list(body.get("m"), "MACs", max_len=MAX_MACS)
@@ -150,9 +150,9 @@ def decode_owner_policy(body: Mapping[str, object]) -> OwnerPolicy:
         raise WireError(str(exc)) from exc
 
 
-CLAIMS: ChannelCodec[IPAddress, Claim] = ChannelCodec(
+CLAIMS: ChannelCodec[IPAddress, VipClaim] = ChannelCodec(
     CHANNEL, lambda vip: vip.packed, decode_vip, encode_claim, lambda _vip, value: decode_claim(value)
 )
-HOSTS: ChannelCodec[bytes, HostEntry] = ChannelCodec(
+HOSTS: ChannelCodec[bytes, VipHostEntry] = ChannelCodec(
     CHANNEL, bytes, bytes, encode_host, lambda _key, value: decode_host(value)
 )

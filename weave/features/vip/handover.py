@@ -1,8 +1,8 @@
 """Hand over conntrack entries to the hosts that are about to receive a VIP's packets (decision 0037).
 
-    1. `send_entries`      the sender copies its entries to the receivers, which then drop unknown TCP segments
-    2. the caller          moves the VIP: by gratuitous ARP, or by a BGP update
-    3. `send_new_entries`  the sender copies the entries of the connections that began between the steps 1 and 2
+1. `send_conntrack_entries`: the sender copies its entries to the receivers, which then drop unknown TCP segments.
+2. The caller moves the VIP: by gratuitous ARP, or by a BGP update.
+3. `send_new_entries`: the sender copies the entries of the connections that began between the steps 1 and 2.
 
 A handover that fails or times out is logged, and the VIP moves anyway. The new host then balances the remaining
 connections again, as after a power cut.
@@ -65,7 +65,7 @@ Receivers = Mapping[IPAddress, Set[PeerName]]
 """The hosts that receive the packets of each VIP."""
 
 
-class ThreadRunner(Protocol):
+class ConntrackThreadRunner(Protocol):
     """Calls the blocking functions of `conntrack`."""
 
     async def __call__(self, function: Callable[[*Args], R], /, *args: *Args) -> R:
@@ -80,7 +80,11 @@ class ConnectionHandover:
     """Sends and receives the conntrack entries of VIPs that move."""
 
     def __init__(
-        self, mesh: MeshService, me: PeerName, ranges: Collection[IPNetwork], run_in_thread: ThreadRunner = _in_thread
+        self,
+        mesh: MeshService,
+        me: PeerName,
+        ranges: Collection[IPNetwork],
+        run_in_thread: ConntrackThreadRunner = _in_thread,
     ) -> None:
         """`ranges` are the container ranges."""
         self._mesh = mesh
@@ -91,11 +95,11 @@ class ConnectionHandover:
         """Called with the VIPs whose packets are about to arrive, while some of their entries are still missing."""
         self.on_udp_imported = Hook[[]]()
         """Called when UDP flows have been copied to this host. Their backends may be draining already."""
-        self._rpc = RpcChannel(mesh, CONNTRACK, self._answer_request)
+        self._rpc = RpcChannel(mesh, CONNTRACK, self._handle_conntrack_request)
         self._moved: dict[IPAddress, Set[PeerName]] = {}
         """The other hosts that receive the packets of each VIP, while this host may have entries for the VIP."""
         self._sent: set[tuple[PeerName, bytes]] = set()
-        """The receiver and the key of each entry that the last `send_entries` has copied."""
+        """The receiver and the key of each entry that the last `send_conntrack_entries` has copied."""
         self._received: dict[IPAddress, set[FiveTuple]] = {}
         """The masqueraded TCP connections of each VIP that have arrived since the VIP's last handover."""
         self._inherited_vips: set[IPAddress] = set()
@@ -139,7 +143,7 @@ class ConnectionHandover:
             self._inherited_vips.discard(vip)
             self._refresh.trigger()
 
-    async def send_entries(self, receivers: Receivers) -> None:
+    async def send_conntrack_entries(self, receivers: Receivers) -> None:
         """Copy this host's entries before the VIPs that it owns move."""
         for vip in receivers:
             self._received.pop(vip, None)
@@ -148,11 +152,11 @@ class ConnectionHandover:
         )
 
     async def send_new_entries(self, receivers: Receivers) -> None:
-        """Copy the entries that are newer than the last `send_entries`, after VIPs have moved."""
+        """Copy the entries that are newer than the last `send_conntrack_entries`, after VIPs have moved."""
         await self._send_conntrack_entries(receivers, is_first=False, with_copies=False)
         self._sent = set()
 
-    async def exchange_entries(
+    async def exchange_conntrack_entries(
         self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
     ) -> None:
         """Make each sender send its entries to all receivers, because ECMP may move any connection."""
@@ -168,7 +172,9 @@ class ConnectionHandover:
                     "first": is_first,
                     "copies": sender == ordered[0],  # all senders have the same copies
                 }
-                await (self._answer_request(request) if sender == self._me else self._rpc.call(sender, request))
+                await (
+                    self._handle_conntrack_request(request) if sender == self._me else self._rpc.call(sender, request)
+                )
 
         _, errors = await call_all_hosts({sender: sender for sender in ordered}, ask, ROUND_TIMEOUT_S)
         self._log_errors(errors)
@@ -189,7 +195,7 @@ class ConnectionHandover:
 
         await call_all_hosts({peer: peer for peer in self._capable_receivers(moved)}, ask, ROUND_TIMEOUT_S)
         still_open = [entry for entry in entries if entry not in closed]
-        await self._run_in_thread(conntrack.refresh_established, still_open)
+        await self._run_in_thread(conntrack.refresh_established_timeouts, still_open)
         return Counter(map(vip_of, still_open))
 
     async def _delete_shadowing_entries(self) -> None:
@@ -265,7 +271,7 @@ class ConnectionHandover:
         if remote_vips := self._moved.keys() & complete_vips:
             await self._run_in_thread(conntrack.delete_closed_entries, remote_vips, self._ranges, received)
 
-    async def _answer_request(self, request: Body) -> Mapping[str, Plain]:
+    async def _handle_conntrack_request(self, request: Body) -> Mapping[str, Plain]:
         try:
             return await self._execute_request(request)
         except EnvironmentFailure as exc:
@@ -283,7 +289,9 @@ class ConnectionHandover:
         elif "incoming" in request:
             await self._finish_first_round(_parse_vips(request["incoming"]), _parse_vips(request.get("complete", [])))
         elif "refresh" in request:
-            results = await self._run_in_thread(conntrack.refresh_established, _parse_entries(request["refresh"]))
+            results = await self._run_in_thread(
+                conntrack.refresh_established_timeouts, _parse_entries(request["refresh"])
+            )
             return {"established": bytes(results)}
         elif "send" in request:
             names = expect_list(request.get("to"), "the receivers", max_len=MAX_RECEIVERS)

@@ -19,7 +19,7 @@ from weave.features.vip import lan
 from weave.features.vip.arp_ndp import NeighbourPacket
 from weave.features.vip.eligibility import LanSnapshot, Nic
 from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
-from weave.features.vip.packet_sockets import FrameFilter, Prober, Responder
+from weave.features.vip.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
 from weave.features.vip.reasons import Reason, ReasonCode
 from weave.logs import fields
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
@@ -52,7 +52,7 @@ class VipInterfaces:
         self._ranges = ranges
         self._on_dad = on_dad
         self.lan = LanSnapshot((), (), bridge)
-        self.prober = Prober(lambda: self.lan.macs)
+        self.prober = ArpNdpProber(lambda: self.lan.macs)
         self._nic_cache: dict[IPAddress, Nic | Reason] = {}
         """A cache of `nic_or_reason`."""
         self._owned: dict[IPAddress, Nic] = {}
@@ -68,7 +68,7 @@ class VipInterfaces:
     def open_sockets(self, nursery: trio.Nursery) -> Iterator[None]:
         """Keep the netlink and packet sockets open. Tasks in `nursery` send ARP and NDP replies and announcements."""
         self._nursery = nursery
-        self._responder = Responder(nursery, self._should_answer)
+        self._responder = ArpNdpResponder(nursery, self._should_answer)
         with ExitStack() as self._cleanup, Netlink() as self._netlink:
             self._cleanup.callback(self.prober.retain_sockets, ())
             yield
@@ -81,7 +81,7 @@ class VipInterfaces:
     def refresh(self) -> bool:
         """Reread the host's interfaces and reassign the owned VIPs to NICs. Return False if nothing has changed."""
         if self._listener is None:
-            self._listener = self._cleanup.enter_context(lan.watch_lan())
+            self._listener = self._cleanup.enter_context(lan.open_lan_change_listener())
         self._is_stale |= lan.has_lan_changed(self._listener)
         if not self._is_stale:
             return False
@@ -207,7 +207,7 @@ class VipInterfaces:
                 }
         finally:
             if pending:  # after an error or the shutdown deadline: a VIP must not stay a local address
-                lan.end_lease(self._netlink)
+                lan.end_vip_lease(self._netlink)
 
     def announce(self, vip: IPAddress) -> None:
         """Send a gratuitous ARP or an unsolicited neighbour advertisement now, and repeat it in the background."""
@@ -234,7 +234,7 @@ class VipInterfaces:
             self.remove_vips(self.owned_vips)
 
     def _renew_lease(self) -> None:
-        lan.renew_lease(self._netlink)
+        lan.renew_vip_lease(self._netlink)
         self._expires_at = trio.current_time() + LEASE_S - EXPIRY_MARGIN_S
 
     def _sync_kernel_state(self) -> None:

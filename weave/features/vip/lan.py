@@ -66,7 +66,7 @@ def has_default_route(netlink: Netlink, version: int) -> bool:
     return True
 
 
-def watch_lan() -> socket.socket:
+def open_lan_change_listener() -> socket.socket:
     """Open a netlink socket that receives the change notifications that `has_lan_changed` reads."""
     return listen(
         nl.NETLINK_ROUTE,
@@ -101,7 +101,7 @@ def requires_resync(notification: KernelReply) -> bool:
     return notification.kind != nl.RTM_NEWADDR or LEASE_ADDRESS.packed not in notification.body
 
 
-def renew_lease(netlink: Netlink) -> None:
+def renew_vip_lease(netlink: Netlink) -> None:
     """Add or renew the expiring address on the loopback interface that serves as the VIP lease."""
     netlink.run([vips.set_vip_lease(LEASE_ADDRESS, LEASE_S)], f"renew the VIP lease address {LEASE_ADDRESS}")
 
@@ -133,7 +133,7 @@ def delete_local_route(netlink: Netlink, vip: IPAddress, nic: Nic) -> bool:
     return True
 
 
-def end_lease(netlink: Netlink) -> None:
+def end_vip_lease(netlink: Netlink) -> None:
     """Stop the kernel from answering ARP and NDP for the VIPs that a stopped router has kept."""
     _run_deletions(
         netlink,
@@ -222,7 +222,9 @@ def sync_ip_rules(netlink: Netlink, owned: Collection[IPAddress], ranges: Collec
         if destinations:
             destinations += [network for network in ranges if network.version == version]
         desired = {(min(foreign) - 1, destination) for destination in destinations if foreign}
-        netlink.run([policy_routing.add_main_rule(*rule) for rule in desired - present], "add an ip rule for a VIP")
+        netlink.run(
+            [policy_routing.add_lookup_main_rule(*rule) for rule in desired - present], "add an ip rule for a VIP"
+        )
         if present - desired and all(device == bridge for device in read_vip_routes(netlink).values()):
             _run_deletions(netlink, [policy_routing.delete_main_rule(*rule) for rule in present - desired])
 
@@ -242,7 +244,7 @@ def remove_leftover_vips() -> None:
         remove_stale_vips(netlink, {}, 0, ())
         sync_ip_rules(netlink, (), (), 0)
         if not read_vip_routes(netlink):  # otherwise a second router on this host uses the lease
-            end_lease(netlink)
+            end_vip_lease(netlink)
 
 
 def _enabled_ip_versions() -> tuple[int, ...]:

@@ -15,7 +15,7 @@ from weave.api.virtual_servers import VirtualServer
 from weave.cni.reading import JsonFields, invalid_config_error
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
-from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, Target
+from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
 from weave.features.vip.election import VipRequest
 from weave.names import PeerName
 
@@ -56,24 +56,24 @@ class LoadBalancerService:
 def read_service(document: JsonFields) -> LoadBalancerService:
     """Parse a LoadBalancer service that the Kubernetes agent has sent; raise `LocalError` if it is invalid."""
     ports = {}
-    for port in (*document.objects("ports"), *document.objects("extended_ports")):
-        protocol = port.text("protocol")
+    for port in (*document.object_list("ports"), *document.object_list("extended_ports")):
+        protocol = port.get_string("protocol")
         if protocol not in PROTOCOL_NUMBERS:
             raise invalid_config_error(f"{port.key_path('protocol')} should be one of {', '.join(PROTOCOL_NUMBERS)}")
         ports[protocol, _parse_port(port)] = tuple(
-            Pod(backend.text("node"), address, _parse_port(backend), bool(backend.flag("host")))
-            for backend in port.objects("backends")
+            Pod(backend.get_string("node"), address, _parse_port(backend), bool(backend.get_bool("host")))
+            for backend in port.object_list("backends")
             for address in _parse_addresses(backend)
         )
     return LoadBalancerService(
-        document.text("service"),
+        document.get_string("service"),
         _parse_addresses(document),
         ports,
-        frozenset(document.texts("nodes")),
-        has_local_traffic_policy=bool(document.flag("local")),
-        is_sticky=bool(document.flag("sticky")),
+        frozenset(document.get_strings("nodes")),
+        has_local_traffic_policy=bool(document.get_bool("local")),
+        is_sticky=bool(document.get_bool("sticky")),
         source_ranges=_parse_source_ranges(document),
-        excluded_nodes=frozenset(map(str.lower, document.texts("excluded"))),
+        excluded_nodes=frozenset(map(str.lower, document.get_strings("excluded"))),
     )
 
 
@@ -86,14 +86,14 @@ def _parse_port(document: JsonFields) -> int:
 
 def _parse_source_ranges(document: JsonFields) -> tuple[IPNetwork, ...] | None:
     try:
-        return tuple(map(parse_network, document.texts("sources"))) if "sources" in document.values else None
+        return tuple(map(parse_network, document.get_strings("sources"))) if "sources" in document.values else None
     except LocalError as exc:
         raise invalid_config_error(f"{document.key_path('sources')}: {exc}") from exc
 
 
 def _parse_addresses(document: JsonFields) -> tuple[IPAddress, ...]:
     try:
-        return tuple(map(parse_address, document.texts("addresses")))
+        return tuple(map(parse_address, document.get_strings("addresses")))
     except LocalError as exc:
         raise invalid_config_error(f"{document.key_path('addresses')}: {exc}") from exc
 
@@ -159,11 +159,11 @@ def build_pools(service: LoadBalancerService, node: str, reachable: Set[str]) ->
             same_family = [pod for pod in pods if pod.address.version == address.version]
             usable = [pod for pod in same_family if pod.node in reachable] or same_family
             local = [pod for pod in usable if pod.node == node] if service.has_local_traffic_policy else []
-            ready = tuple(Target(pod.address, pod.port) for pod in local or usable)
+            ready = tuple(BackendAddress(pod.address, pod.port) for pod in local or usable)
             by_frontend[Frontend(address, protocol, number)] = Pool(
                 ready,
                 service.is_sticky,
-                frozenset(Target(pod.address, pod.port) for pod in same_family) - {*ready},
+                frozenset(BackendAddress(pod.address, pod.port) for pod in same_family) - {*ready},
                 masqueraded_backends=frozenset(pod.address for pod in same_family if pod.is_host_network),
                 source_ranges=allowed,
             )

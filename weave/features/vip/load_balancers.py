@@ -108,15 +108,15 @@ class LoadBalancers:
         (`vacant`).
         """
         message = decode_config(data)
-        if message.flag("begins"):
+        if message.get_bool("begins"):
             self._listed = set()
         changed = {
-            document.text("service"): (read_service(document), document)
-            for document in message.objects("changed", MAX_SERVICES)
+            document.get_string("service"): (read_service(document), document)
+            for document in message.object_list("changed", MAX_SERVICES)
         }
         self._listed |= changed.keys()
-        gone = {name for name in message.texts("gone") if name in self._services}
-        if message.flag("ends"):
+        gone = {name for name in message.get_strings("gone") if name in self._services}
+        if message.get_bool("ends"):
             gone |= self._services.keys() - self._listed
             self._is_complete = True
         await self._store_changes(

@@ -111,7 +111,7 @@ def find_unzoned_duplicates(entries: Collection[NatEntry]) -> list[NatEntry]:
     ]
 
 
-def is_shadowing(present: NatEntry, entry: NatEntry) -> bool:
+def is_shadowing_snat_entry(present: NatEntry, entry: NatEntry) -> bool:
     """Return whether `present` captures the client's packets of `entry`, so that they get no SNAT.
 
     With br_netfilter, a container's host tracks the bridged frames of an egress connection. If the first of them comes
@@ -120,9 +120,9 @@ def is_shadowing(present: NatEntry, entry: NatEntry) -> bool:
     return present.zone != 0 and present.reply_tuple == entry.original_tuple
 
 
-def supersedes(entry: NatEntry, present: NatEntry) -> bool:
+def supersedes_local_entry(entry: NatEntry, present: NatEntry) -> bool:
     """Return whether another host's entry replaces the entry that this host has for the same tuple."""
-    return is_shadowing(present, entry) or recency_score(entry) > recency_score(present)
+    return is_shadowing_snat_entry(present, entry) or recency_score(entry) > recency_score(present)
 
 
 def recency_score(entry: NatEntry) -> float:

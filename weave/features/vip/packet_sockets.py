@@ -68,7 +68,7 @@ def _receive_packets(sock: socket.socket) -> Iterator[NeighbourPacket]:
                 yield packet
 
 
-class Prober:
+class ArpNdpProber:
     """Sends ARP and NDP probes and announcements. Replies are read only on demand."""
 
     def __init__(self, own_macs: Callable[[], Collection[str]]) -> None:
@@ -121,7 +121,7 @@ class Prober:
                     del self._replies[next(iter(self._replies))]
 
 
-class Responder:
+class ArpNdpResponder:
     """Answers ARP and NDP queries on the NICs that carry a VIP."""
 
     def __init__(self, nursery: trio.Nursery, should_answer: Callable[[Nic, NeighbourPacket], bool]) -> None:

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.balancing.pools import Frontend, Target
+from weave.features.balancing.pools import BackendAddress, Frontend
 from weave.nft.hooks import FROM_EXTERNAL, RELAYS
 from weave.nft.table import IP, Table, anonymous_set, base_chain
 
@@ -31,7 +31,7 @@ class FrontendRelay:
     """A frontend with backends on this host, and the other ingress hosts to which its packets are copied."""
 
     frontend: Frontend
-    backends: Collection[Target]
+    backends: Collection[BackendAddress]
     """The local backends."""
     ingress_hosts: Collection[IPAddress]
     """The bridge addresses of the other ingress hosts."""
@@ -101,7 +101,7 @@ def _orphan_reply_rules(relays: Collection[FrontendRelay], version: int, bridge:
 
 
 def find_relays(
-    members: Mapping[Frontend, Collection[Target]],
+    members: Mapping[Frontend, Collection[BackendAddress]],
     owners: Mapping[IPAddress, str | None],
     me: str,
     hosts: Mapping[IPAddress, str],

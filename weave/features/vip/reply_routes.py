@@ -16,7 +16,7 @@ from weave.features.vip.uplinks import (
     Uplink,
     find_uplinks,
     is_routing_change,
-    uplink_table,
+    uplink_fwmark_table,
 )
 from weave.net.host import inspection
 from weave.netlink import constants as nl
@@ -83,7 +83,7 @@ class ReplyRoutes:
     def _desired_tables(self) -> list[Table] | None:
         if self._uplinks is None:
             return None
-        return [uplink_table(self._uplinks, self._vips or ())] if self._uplinks else []
+        return [uplink_fwmark_table(self._uplinks, self._vips or ())] if self._uplinks else []
 
     async def _reconcile(self) -> None:
         if self._vips is None:
@@ -105,7 +105,7 @@ class ReplyRoutes:
             due = self._read_due
             self._read_due = 0.0  # if this pass fails, the retry writes everything again
             had_table = before is None and self._table.kernel.table_schema(UPLINKS) is not None
-            _write_routes(
+            _sync_rules_and_routes(
                 uplinks, _all_routing_table_keys() if had_table else map(_routing_table_key, before or ()), self._bridge
             )
             self._uplinks = uplinks
@@ -154,7 +154,7 @@ class ReplyRoutes:
 
 def remove_reply_routes(bridge: str) -> None:
     """Remove the routing rules and tables of all uplinks, for `weave reset`."""
-    _write_routes((), _all_routing_table_keys(), bridge)
+    _sync_rules_and_routes((), _all_routing_table_keys(), bridge)
 
 
 def _routing_table_key(uplink: Uplink) -> tuple[int, int]:
@@ -165,7 +165,7 @@ def _all_routing_table_keys() -> list[tuple[int, int]]:
     return [(version, FIRST_TABLE + number) for version in IP for number in range(1, MAX_UPLINKS + 1)]
 
 
-def _write_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], bridge: str) -> None:
+def _sync_rules_and_routes(uplinks: Sequence[Uplink], before: Iterable[tuple[int, int]], bridge: str) -> None:
     """Add the ip rules and routes that send replies out through `uplinks`, and delete the obsolete ones."""
     obsolete = sorted({*before}.difference(map(_routing_table_key, uplinks)))
     with Netlink() as netlink:

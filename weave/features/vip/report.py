@@ -6,7 +6,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.vip import ANY_OWNER, OwnerPolicy, VipCandidateReport, VipReport, format_ineligibility_reasons
-from weave.features.vip.election import Claim, claimant_of, owner_of, rank_candidates
+from weave.features.vip.election import VipClaim, claimant_of, owner_of, rank_candidates
 from weave.features.vip.reasons import BY_BGP, NO_CLAIM, Reason
 from weave.names import PeerName
 
@@ -14,7 +14,7 @@ from weave.names import PeerName
 def vip_report(
     address: IPAddress,
     purposes: Iterable[str],
-    claims: Mapping[PeerName, Claim],
+    claims: Mapping[PeerName, VipClaim],
     reachable: frozenset[PeerName],
     preferred: frozenset[PeerName],
     nicknames: Mapping[PeerName, str],
@@ -26,7 +26,7 @@ def vip_report(
     standby = next((peer for peer in order if peer != owner), None)
 
     def state_of(peer: PeerName) -> tuple[str, Reason | None]:
-        claim = claims.get(peer, Claim(ineligibility=NO_CLAIM))
+        claim = claims.get(peer, VipClaim(ineligibility=NO_CLAIM))
         if peer not in reachable:
             return "unreachable", None
         if peer == owner:

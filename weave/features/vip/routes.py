@@ -2,15 +2,15 @@
 
 from functools import partial
 
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Field, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.vip import OwnerPolicy, parse_owner_policy
 from weave.features.vip.drain import HostDrain
 from weave.features.vip.load_balancers import LoadBalancers
 
 OWNER_FIELDS = (
-    Field("prefer_hosts", FieldType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
-    Field("exclude_hosts", FieldType.TEXTS, "The nicknames of hosts that must not own the VIP.", ("h3",)),
+    ArgumentSpec("prefer_hosts", FieldType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
+    ArgumentSpec("exclude_hosts", FieldType.TEXTS, "The nicknames of hosts that must not own the VIP.", ("h3",)),
 )
 """The fields that services and egress rules share."""
 

@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pools, Target
+from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
 from weave.features.balancing.ruleset import SEED
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
 from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
@@ -51,10 +51,10 @@ _IS_UNREACHABLE = {4: "icmp type destination-unreachable", 6: "icmpv6 type desti
 
 
 @dataclass(frozen=True, slots=True)
-class ReturnPath:
+class ReturnPathConfig:
     """The content of one host's nftables tables that send backend replies back through the host that did the DNAT."""
 
-    backends_by_frontend: Mapping[Frontend, Collection[Target]]
+    backends_by_frontend: Mapping[Frontend, Collection[BackendAddress]]
     """The backends of each frontend that may have connections."""
     masqueraded_backends: frozenset[IPAddress]
     container_ranges: Collection[IPNetwork]
@@ -65,12 +65,12 @@ class ReturnPath:
     """The ingress hosts that have failed. Their replies go to the local bridge instead."""
 
 
-def return_path_tables(path: ReturnPath) -> list[Table]:
+def return_path_tables(path: ReturnPathConfig) -> list[Table]:
     """Return the table that does SNAT on the ingress host, and the table that redirects replies to that host."""
-    return [_snat_table(path), _redirect_table(path)]
+    return [_snat_table(path), _reply_redirect_table(path)]
 
 
-def new_backend_elements(path: ReturnPath, pools: Pools) -> list[Element]:
+def missing_backend_elements(path: ReturnPathConfig, pools: Pools) -> list[Element]:
     """Return the nftables set elements for the backends in `pools` that the return path tables still lack."""
     return sorted(
         {
@@ -92,7 +92,7 @@ def _build_set(name: str, kind: str, elements: Iterable[object]) -> NftSet:
     return NftSet(name, f"type {kind};", frozenset(map(str, elements)))
 
 
-def _frontends_by_backend(path: ReturnPath, version: int, *, is_range: bool) -> dict[str, list[Frontend]]:
+def _frontends_by_backend(path: ReturnPathConfig, version: int, *, is_range: bool) -> dict[str, list[Frontend]]:
     """Return the frontends of each backend. The key is `address . protocol`, and also `. port` unless `is_range`."""
     frontends: dict[str, list[Frontend]] = {}
     for frontend, targets in path.backends_by_frontend.items():
@@ -103,7 +103,7 @@ def _frontends_by_backend(path: ReturnPath, version: int, *, is_range: bool) -> 
     return frontends
 
 
-def _backend_sets(path: ReturnPath) -> Iterator[NftSet]:
+def _backend_sets(path: ReturnPathConfig) -> Iterator[NftSet]:
     for version in IP:
         yield _build_set(
             f"backends{version}",
@@ -138,7 +138,7 @@ def _backend_matches(version: int, side: str) -> tuple[str, str]:
     )
 
 
-def _snat_table(path: ReturnPath) -> Table:
+def _snat_table(path: ReturnPathConfig) -> Table:
     sets = [
         *_backend_sets(path),
         *address_sets("vips", (frontend.address for frontend in path.backends_by_frontend)),
@@ -207,7 +207,7 @@ def _reverse_nat_chain(version: int) -> Chain:
     )
 
 
-def _reverse_nat_maps(path: ReturnPath, version: int) -> Iterator[NftSet]:
+def _reverse_nat_maps(path: ReturnPathConfig, version: int) -> Iterator[NftSet]:
     """Yield the maps from a backend to its frontend, for the backends that have only one frontend."""
     kind = f"ipv{version}_addr"
     ports, ranges = (
@@ -235,7 +235,7 @@ def _reverse_nat_maps(path: ReturnPath, version: int) -> Iterator[NftSet]:
     )
 
 
-def _redirect_table(path: ReturnPath) -> Table:
+def _reply_redirect_table(path: ReturnPathConfig) -> Table:
     sets = [*_backend_sets(path), _build_set("dead_hosts", "ether_addr", path.failed_ingress_macs)]
     chains = list[Chain]()
     sets += address_sets(

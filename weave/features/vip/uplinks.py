@@ -18,7 +18,7 @@ from weave.netlink import constants as nl
 from weave.netlink.codec import KernelReply, read_header
 from weave.netlink.messages import ROUTE
 from weave.netlink.replies import Address, KernelRoute
-from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable, quote_interface
+from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable_ifname, quote_interface
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, address_sets, base_chain
 
 MAX_UPLINKS = 15
@@ -76,7 +76,7 @@ def find_uplinks(
     for index, network in _on_link_subnets(addresses, routes, main_table):
         key = (index, network.version)
         is_only_default = key in primary and defaults.count(key[1]) == 1
-        if is_only_default or not is_quotable(devices.get(index, "*")):
+        if is_only_default or not is_quotable_ifname(devices.get(index, "*")):
             continue
         peers = [peer for peer in bgp_peers if peer in network]
         if key[1] in defaults and (peers or any(vip in network for vip in vips)):
@@ -129,7 +129,7 @@ def is_routing_change(notification: KernelReply) -> bool:
     )
 
 
-def uplink_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
+def uplink_fwmark_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) -> Table:
     """Return the nftables table that sets an fwmark on requests that arrive on these uplinks, and on their replies."""
     others = ~UPLINK_MASK & 0xFFFFFFFF
     sets = address_sets("vips", vips)

@@ -5,8 +5,8 @@ allocation. A peer without a ring joins the ring of the reachable peers. If ther
 selects how to create it.
 
 A peer never switches rings, because it would lose addresses that are in use. If two rings meet, one ring takes
-precedence (`Bootstrap.precedence`). Peers of the other ring keep their addresses, but stop allocating until an operator
-resolves the conflict.
+precedence (`RingBootstrap.ring_precedence`). Peers of the other ring keep their addresses, but stop allocating until an
+operator resolves the conflict.
 """
 
 from collections.abc import Iterable
@@ -26,8 +26,8 @@ from weave.ipam.encoding.entries import (
     FreeSpaceEntry,
     GossipKeyCodec,
     InitialAllocationEntry,
-    ObserverEntry,
-    RingYieldEntry,
+    ObserverRingRequestEntry,
+    RingTiebreakEntry,
     VoteEntry,
     encode_observer,
 )
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 
-class Bootstrap:
+class RingBootstrap:
     """Tracks the rings that peers publish, and finds or creates a ring for this peer."""
 
     def __init__(
@@ -75,16 +75,16 @@ class Bootstrap:
 
     # --- events --------------------------------------------------------------------------------------------------
 
-    def receive(self, peer: PeerName, entry: BootstrapEntry) -> None:
+    def handle_gossip_entry(self, peer: PeerName, entry: BootstrapEntry) -> None:
         """Process a peer's gossip entry about finding or creating the IPAM ring, such as a ring id or a Paxos vote."""
         match entry:
             case InitialAllocationEntry(initial):
                 _set_or_remove(self._published, peer, initial)
             case FreeSpaceEntry():
                 _set_or_remove(self.free_space_hints, peer, entry if entry.ring_id else None)
-            case RingYieldEntry(is_yielding):
+            case RingTiebreakEntry(is_yielding):
                 (self._joining.add if is_yielding else self._joining.discard)(peer)
-            case ObserverEntry(network):
+            case ObserverRingRequestEntry(network):
                 _set_or_remove(self._observers, peer, network)
                 self._record_range_mismatch(peer, network)
             case VoteEntry(network, vote):
@@ -101,7 +101,7 @@ class Bootstrap:
 
     # --- without a ring ------------------------------------------------------------------------------------------
 
-    def step(self, is_needed: bool, is_synced: bool, now: float) -> InitialAllocation | None:
+    def find_or_create_ring(self, is_needed: bool, is_synced: bool, now: float) -> InitialAllocation | None:
         """Find an existing IPAM ring, or vote on a new one; store and return its initial allocation once known.
 
         `is_needed` means that local requests are waiting for a ring. `is_synced` means that the startup sync is over,
@@ -121,7 +121,7 @@ class Bootstrap:
         return initial
 
     def deadline(self, is_synced: bool) -> float:
-        """Return the time at which `step` must next be called."""
+        """Return the time at which `find_or_create_ring` must next be called."""
         return self.paxos.deadline() if self._may_vote(is_synced) else inf
 
     def _publish_vote(self, *, is_over: bool) -> None:
@@ -144,11 +144,11 @@ class Bootstrap:
         }
         live = self._live_ring_ids()
         if live:
-            return max((local[ring] for ring in live if ring in local), key=self.precedence, default=None)
+            return max((local[ring] for ring in live if ring in local), key=self.ring_precedence, default=None)
         decision = self.paxos.decision()
         if decision is not None:
             return InitialAllocation.divide_among(self._address_range.network, decision)
-        return max(local.values(), key=self.precedence, default=None) if is_synced else None
+        return max(local.values(), key=self.ring_precedence, default=None) if is_synced else None
 
     def _may_vote(self, is_synced: bool) -> bool:
         """Return whether this peer may take part in the Paxos election that creates the IPAM ring."""
@@ -178,18 +178,20 @@ class Bootstrap:
         lower_peers = sum(peer < self._local_peer and peer in self._reachable for peer in local.peers)
         return is_published or not in_holdoff or (lower_peers < SEED_COPIES and self._local_peer in local.peers)
 
-    def precedence(self, ring: InitialAllocation, *, is_local: bool = False) -> tuple[int, bool, tuple[int, bytes]]:
+    def ring_precedence(
+        self, ring: InitialAllocation, *, is_local: bool = False
+    ) -> tuple[int, bool, tuple[int, bytes]]:
         """Return a ring's precedence. If rings compete, only the ring with the highest precedence may allocate.
 
         The ring with more reachable members wins, so that one misconfigured host cannot stop allocation in a whole
-        network. In a tie, a ring loses if one of its members yields (`publish_yield_flag`).
+        network. In a tie, a ring loses if one of its members yields (`publish_ring_tiebreak`).
         All connected peers compute the same result.
         """
         members = self.ring_peers(ring.ring_id)
         is_yielding = not self._joining.isdisjoint(members) or (is_local and self._yields_to_other_ring(ring))
         return len(members) + is_local, not is_yielding, ring.tie_break_key
 
-    def publish_yield_flag(self, local: InitialAllocation) -> None:
+    def publish_ring_tiebreak(self, local: InitialAllocation) -> None:
         """Gossip whether this peer yields to a competing IPAM ring. Peers use this flag to break a tie.
 
         A peer yields if the competing ring predates its own. If neither ring predates the other, a peer yields if it is
@@ -202,9 +204,9 @@ class Bootstrap:
 
         That is the case after a first host has lost its state file, and has created `other` under a new peer name.
         """
-        return self._lacks_initial_peer(ring, local) and not self._lacks_initial_peer(other, local)
+        return self._has_lost_initial_peer(ring, local) and not self._has_lost_initial_peer(other, local)
 
-    def _lacks_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
+    def _has_lost_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
         members = {*self.ring_peers(ring.ring_id), *([self._local_peer] if ring == local else [])}
         return not members.issuperset(ring.peers)
 
@@ -225,7 +227,7 @@ class Bootstrap:
         """Return a reachable member of the competing ring with the highest precedence, and that ring."""
         others = self._live_ring_ids() - {local.ring_id}
         known = {initial.ring_id: initial for initial in self._published_allocations() if initial.ring_id in others}
-        ring = max(known.values(), key=self.precedence, default=None)
+        ring = max(known.values(), key=self.ring_precedence, default=None)
         return None if ring is None else (self.ring_peers(ring.ring_id)[-1], ring)
 
     def ring_peers(self, ring_id: bytes) -> list[PeerName]:

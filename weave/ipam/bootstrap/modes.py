@@ -26,7 +26,7 @@ class Observer:
 
 
 @dataclass(frozen=True, slots=True)
-class Rejoin(Observer):
+class RejoinMode(Observer):
     """The mode of a first host that has lost its state file: it waits for the ring of its earlier network."""
 
     evidence: str

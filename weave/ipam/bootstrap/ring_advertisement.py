@@ -6,7 +6,7 @@ publish the initial allocation, because that gossip entry is large in a large ne
 
 from math import inf
 
-from weave.ipam.bootstrap.bootstrap import Bootstrap
+from weave.ipam.bootstrap.bootstrap import RingBootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.codec import encode_initial_allocation
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_free_space
@@ -15,14 +15,14 @@ from weave.ipam.outbox import PendingEffects
 from weave.ipam.space import AddressPool
 
 
-class RingAdvertisement:
+class RingAdvertiser:
     """Gossips this peer's approximate free address count and, if necessary, the ring's initial allocation."""
 
     def __init__(
         self,
         initial: InitialAllocation,
         keys: GossipKeyCodec,
-        bootstrap: Bootstrap,
+        bootstrap: RingBootstrap,
         space: AddressPool,
         outbox: PendingEffects,
     ) -> None:
@@ -43,14 +43,14 @@ class RingAdvertisement:
     def publish(self, now: float) -> None:
         """Gossip the ring's initial allocation and this peer's approximate free address count, whichever are due."""
         self._publish_initial_allocation(now)
-        if now >= self._hint_due and not self._is_hint_published():
+        if now >= self._hint_due and not self._is_free_space_published():
             self._hint_due = now + HINT_INTERVAL_S
             self._outbox.publish(self._keys.hint, self._free_space_hint())
 
-    def deadline(self) -> float:
+    def next_publish_at(self) -> float:
         """Return the time at which `publish` must next be called."""
         wait_until = self._holdoff_until if self._in_holdoff else inf
-        return min(wait_until, inf if self._is_hint_published() else self._hint_due)
+        return min(wait_until, inf if self._is_free_space_published() else self._hint_due)
 
     def _publish_initial_allocation(self, now: float) -> None:
         is_published = self._keys.initial in self._outbox.published
@@ -65,5 +65,5 @@ class RingAdvertisement:
     def _free_space_hint(self) -> bytes:
         return encode_free_space(self._initial.ring_id, self._space.free.total.bit_length())
 
-    def _is_hint_published(self) -> bool:
+    def _is_free_space_published(self) -> bool:
         return self._free_space_hint() == self._outbox.published.get(self._keys.hint)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from random import Random
 
 
-class StartupSync:
+class StartupRingSync:
     """Tracks whether the local view of the ring is up to date."""
 
     def __init__(self, rng: "Random") -> None:
@@ -64,7 +64,7 @@ class StartupSync:
         """Return whether a response with this nonce answers the latest ring sync request."""
         return nonce == self._nonce
 
-    def record_answer(self, now: float) -> bool:
+    def record_ring_sync_reply(self, now: float) -> bool:
         """Record that a peer has answered the ring sync request; return whether the sync is complete."""
         self.is_done = self.is_done or now >= self._settled_at
         self._request_at = max(self._request_at, self._settled_at)

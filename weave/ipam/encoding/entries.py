@@ -52,7 +52,7 @@ class VoteEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class ObserverEntry:
+class ObserverRingRequestEntry:
     """A gossip entry in which a non-voting peer asks the voters to create the IPAM ring for `network`.
 
     `network` is None if the peer has withdrawn the request.
@@ -70,13 +70,15 @@ class FreeSpaceEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class RingYieldEntry:
+class RingTiebreakEntry:
     """A gossip entry that says whether a peer yields to a competing IPAM ring in a tie."""
 
     is_yielding: bool
 
 
-BootstrapEntry: TypeAlias = InitialAllocationEntry | VoteEntry | ObserverEntry | FreeSpaceEntry | RingYieldEntry
+BootstrapEntry: TypeAlias = (
+    InitialAllocationEntry | VoteEntry | ObserverRingRequestEntry | FreeSpaceEntry | RingTiebreakEntry
+)
 AnyEntry: TypeAlias = RangeEntry | BootstrapEntry
 JOINING = wire.pack([])
 
@@ -107,11 +109,11 @@ class GossipKeyCodec:
         if key == self.vote:
             return VoteEntry(*((None, None) if value is None else codec.decode_vote(self._address_range, value)))
         if key == self.observer:
-            return ObserverEntry(None if value is None else self._decode_observer(value))
+            return ObserverRingRequestEntry(None if value is None else self._decode_observer(value))
         if key == self.hint:
             return FreeSpaceEntry() if value is None else self._decode_free_space(value)
         if key == self.joining:
-            return RingYieldEntry(value is not None)
+            return RingTiebreakEntry(value is not None)
         return None
 
     def _decode_range(self, block: Block, value: bytes | None) -> RangeEntry:

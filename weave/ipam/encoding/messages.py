@@ -21,7 +21,7 @@ MAX_NONCE = (1 << 63) - 1
 MAX_BYTES = 64 * 1024
 
 
-class DenialReason(IntEnum):
+class SpaceDenialReason(IntEnum):
     """The reason why a peer denied a request for address space."""
 
     NONE_FREE = 1
@@ -54,7 +54,7 @@ class DenySpace:
     """A message that denies a request for address space. `ranges` shows who owns the requested addresses."""
 
     nonce: int
-    reason: DenialReason
+    reason: SpaceDenialReason
     owner_id: str = ""
     """The ident (usually a container id) that uses the address, if the reason is `IN_USE`."""
     ranges: tuple[Range, ...] = ()
@@ -152,7 +152,7 @@ def _decode_body(address_range: AllocationRange, kind: object, nonce: int, rest:
         reason, owner_id, ranges = codec.expect_fields(rest, "denial", 3)
         return DenySpace(
             nonce,
-            DenialReason(wire.expect_int(reason, "reason", 1, len(DenialReason))),
+            SpaceDenialReason(wire.expect_int(reason, "reason", 1, len(SpaceDenialReason))),
             wire.expect_str(owner_id, "ident", max_len=MAX_IDENT_CHARS),
             _decode_ranges(address_range, ranges),
         )

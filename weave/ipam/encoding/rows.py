@@ -34,7 +34,7 @@ VOTE_KEY = b"vote"
 
 
 @dataclass(frozen=True, slots=True)
-class StoredState:
+class StoredIpamState:
     """The IPAM state that is loaded from the state file at startup."""
 
     initial_allocation: InitialAllocation | None
@@ -92,7 +92,7 @@ class RowCodec:
         """Return the database write that stores this peer's Paxos vote."""
         return Put(self._paxos, VOTE_KEY, codec.encode_vote(self._address_range.network, vote))
 
-    def read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredState:
+    def read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredIpamState:
         """Return the stored state; raise `LocalError` if it is damaged or belongs to another range."""
         try:
             return self._read(tables)
@@ -102,7 +102,7 @@ class RowCodec:
                 "`weave reset` here and then `weave rmpeer` for this peer on another host"
             ) from exc
 
-    def _read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredState:
+    def _read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredIpamState:
         seed = tables.get(self._seed, {}).get(SEED_KEY)
         initial = None if seed is None else codec.decode_initial_allocation(self._address_range, seed)
         if initial is not None:
@@ -115,7 +115,9 @@ class RowCodec:
             if allocation.owner_id.startswith(RESERVED)
         )
         vote = self._read_vote(tables.get(self._paxos, {}).get(VOTE_KEY))
-        return StoredState(initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote)
+        return StoredIpamState(
+            initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote
+        )
 
     def _check_range(self, stored: IPNetwork) -> None:
         if stored != self._address_range.network:

@@ -119,7 +119,7 @@ class AddressRequests:
             return address_request.claimed_address
         return AddressTaken(f"{address_request.claimed_address.ip} is in use by {allocation.owner_id}, on this host")
 
-    def serve(self, address_request: AddressRequest) -> Outcome:
+    def try_allocate(self, address_request: AddressRequest) -> Outcome:
         """Allocate the requested address from this peer's ranges, and return it; None if the request must wait."""
         if address_request.claimed_address is not None:
             is_local = address_request.low in self._space.owned and not self._space.is_quarantined(address_request.low)
@@ -173,7 +173,7 @@ class AddressRequests:
     def serve_pending(self) -> None:
         """Answer all waiting requests that can be served now."""
         for request, spec in list(self.pending.items()):
-            outcome = self.existing_allocation(spec) or self.serve(spec)
+            outcome = self.existing_allocation(spec) or self.try_allocate(spec)
             if outcome is not None:
                 self.complete(request, outcome)
 

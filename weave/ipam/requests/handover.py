@@ -30,7 +30,7 @@ class _HandoverState:
     nonce: int
     deadline: float
     """The deadline of the current phase: first for the candidates' responses, then for the successor's confirmation."""
-    awaited_peers: set[PeerName]
+    pending_candidates: set[PeerName]
     """Candidates that have not answered yet."""
     resend_at: float = -inf
     staying_peers: set[PeerName] = field(default_factory=set)
@@ -42,7 +42,7 @@ class _HandoverState:
     address_count: int = 0
 
 
-class Handover:
+class RangeHandover:
     """Transfers this peer's address ranges to a successor, and passes the result to the callback `end`."""
 
     def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: "Random", send: Send, on_done: End) -> None:
@@ -68,15 +68,15 @@ class Handover:
             request, self._rng.randint(1, MAX_NONCE), now + limits.SUCCESSOR_CHOICE_S, set(candidates)
         )
 
-    def record_reply(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
+    def record_candidate_reply(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
         """Record a candidate successor's reply to the `RingViewRequest`; return False if no reply was expected.
 
         `stays` is False if the candidate is also leaving the network.
         """
         handover = self._handover
-        if handover is None or handover.nonce != nonce or peer not in handover.awaited_peers:
+        if handover is None or handover.nonce != nonce or peer not in handover.pending_candidates:
             return False
-        handover.awaited_peers.discard(peer)
+        handover.pending_candidates.discard(peer)
         (handover.staying_peers if stays else handover.leaving_peers).add(peer)
         return True
 
@@ -86,8 +86,8 @@ class Handover:
         if handover is None:
             return
         if handover.successor is None:
-            handover.awaited_peers &= reachable
-            if handover.awaited_peers and now < handover.deadline:
+            handover.pending_candidates &= reachable
+            if handover.pending_candidates and now < handover.deadline:
                 self._query_candidates(handover, now)
                 return
             # if no candidate responded, fall back to any reachable peer that is not known to be leaving
@@ -123,7 +123,7 @@ class Handover:
         """
         if now >= handover.resend_at:
             handover.resend_at = now + limits.VIEW_RESEND_S
-            for peer in sorted(handover.awaited_peers):
+            for peer in sorted(handover.pending_candidates):
                 self._send(peer, RingViewRequest(handover.nonce, peer))
 
     def _transfer(self, handover: _HandoverState, successor: PeerName, now: float) -> None:

@@ -9,17 +9,17 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from weave.ipam.blocks import Block, blocks_between
-from weave.ipam.encoding.messages import DenialReason, DenySpace, GrantSpace, RequestSpace
+from weave.ipam.encoding.messages import DenySpace, GrantSpace, RequestSpace, SpaceDenialReason
 from weave.ipam.limits import MAX_CACHED_GRANTS, MAX_ENTRIES_PER_MESSAGE, MAX_RECLAIM, MAX_WRITTEN
 from weave.ipam.ownership import RingOwnership
-from weave.ipam.ring import Range, Segment
+from weave.ipam.ring import Range, RingSegment
 from weave.names import PeerName
 
 SHOWN_RANGES = 32
 """The maximum number of ranges in a denial: enough to name the owners of a small subnet."""
 
 
-class SpaceGrants:
+class SpaceGranter:
     """Grants or denies other peers' requests for address space."""
 
     def __init__(
@@ -38,7 +38,9 @@ class SpaceGrants:
         known = self._grants.get((peer, request.nonce))
         if known is not None:
             return known
-        given = self._grant_reclaimed_ranges(peer, request) if request.is_in_use else self._transfer(peer, request)
+        given = (
+            self._grant_reclaimed_ranges(peer, request) if request.is_in_use else self._transfer_block(peer, request)
+        )
         if not given:
             return self._deny(request)
         self._ownership.merge(given)
@@ -47,7 +49,7 @@ class SpaceGrants:
             self._grants.popitem(last=False)
         return grant
 
-    def _transfer(self, peer: PeerName, request: RequestSpace) -> list[Range]:
+    def _transfer_block(self, peer: PeerName, request: RequestSpace) -> list[Range]:
         """Return a list with the ownership transfer of one address block to `peer`; empty if the request is denied."""
         ownership = self._ownership
         if request.high - request.low == 1:  # a claim of one address ignores the reuse delay
@@ -74,7 +76,7 @@ class SpaceGrants:
         blocks = islice(self._transferable_blocks(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
         return [self._ownership.ring.transfer(segment, block, peer, self._local_peer) for segment, block in blocks]
 
-    def _transferable_blocks(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[Segment, Block]]:
+    def _transferable_blocks(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[RingSegment, Block]]:
         """Yield the CIDR blocks between `low` and `high` that this peer owns and can transfer to `peer`.
 
         The blocks contain no IP that is in use on this host, or on a reachable host other than `peer`. Each block is
@@ -90,7 +92,7 @@ class SpaceGrants:
             used = [
                 address
                 for address in range(start, end)
-                if space.allocation(address) is not None or space.announcing_peers(address) & others
+                if space.allocation(address) is not None or space.peers_using_address(address) & others
             ]
             for first, last in zip([start, *(address + 1 for address in used)], [*used, end], strict=True):
                 yield from ((segment, block) for block in blocks_between(first, last))
@@ -100,8 +102,8 @@ class SpaceGrants:
         ring = self._ownership.ring
         if not space.owned.count(request.low, request.high):
             owners = tuple(ring.overlapping_ranges(request.low, request.high, SHOWN_RANGES))
-            return DenySpace(request.nonce, DenialReason.NOT_OWNER, ranges=owners)
+            return DenySpace(request.nonce, SpaceDenialReason.NOT_OWNER, ranges=owners)
         allocation = space.allocation(request.low) if request.high - request.low == 1 else None
         if allocation is not None:
-            return DenySpace(request.nonce, DenialReason.IN_USE, allocation.owner_id)
-        return DenySpace(request.nonce, DenialReason.NONE_FREE)
+            return DenySpace(request.nonce, SpaceDenialReason.IN_USE, allocation.owner_id)
+        return DenySpace(request.nonce, SpaceDenialReason.NONE_FREE)

@@ -35,7 +35,7 @@ class SpaceSearch:
     nonce: int = 0
     deadline: float = inf
     denied_by: set[PeerName] = field(default_factory=set)
-    is_reply_pending: dict[PeerName, bool] = field(default_factory=dict)
+    reply_pending_by_peer: dict[PeerName, bool] = field(default_factory=dict)
     """For each queried peer, whether its answer is outstanding. False means that the peer has denied the request."""
     retry_at: float = 0.0
     backoff_s: float = limits.SPACE_BACKOFF_S
@@ -47,8 +47,8 @@ class SpaceSearch:
         """
         for peer in tuple(peers):
             self.denied_by.discard(peer)
-            if self.is_reply_pending.get(peer) is False:
-                del self.is_reply_pending[peer]
+            if self.reply_pending_by_peer.get(peer) is False:
+                del self.reply_pending_by_peer[peer]
 
     def reset_backoff(self, now: float) -> None:
         """Reset the backoff, so that this search for free addresses queries the peers again immediately."""
@@ -65,7 +65,7 @@ class SpaceSearchStep:
     query: RequestSpace | None = None
 
 
-class SpaceRequests:
+class SpaceRequester:
     """Requests free address space from other peers, with one search per address interval."""
 
     def __init__(self, rng: "Random") -> None:
@@ -92,14 +92,14 @@ class SpaceRequests:
             search.forget_denials(peers)
             search.reset_backoff(now)
 
-    def step(self, weights_for: Callable[[Bounds], Weights], now: float) -> list[SpaceSearchStep]:
+    def advance_searches(self, weights_for: Callable[[Bounds], Weights], now: float) -> list[SpaceSearchStep]:
         """Advance the searches for free addresses that are due, and return their next steps.
 
         A search that is still waiting has no step.
         """
         steps = []
         for bounds, search in self._searches.items():
-            step = self._step(bounds, search, weights_for, now)
+            step = self._advance_search(bounds, search, weights_for, now)
             if step is not None:
                 steps.append(step)
         return steps
@@ -114,11 +114,11 @@ class SpaceRequests:
         search = None if bounds is None else self._searches.get(bounds)
         if search is None:
             return bounds
-        search.is_reply_pending[peer] = is_postponed
+        search.reply_pending_by_peer[peer] = is_postponed
         if search.nonce == nonce:
             search.queried_peer = None
         if granted:
-            search.forget_denials(search.is_reply_pending)
+            search.forget_denials(search.reply_pending_by_peer)
             search.backoff_s = limits.SPACE_BACKOFF_S
         else:
             search.denied_by.add(peer)
@@ -129,23 +129,23 @@ class SpaceRequests:
         return {
             peer
             for search in self._searches.values()
-            for peer, is_silent in search.is_reply_pending.items()
+            for peer, is_silent in search.reply_pending_by_peer.items()
             if is_silent
         }
 
     def deadline(self) -> float:
-        """Return the time at which `step` must next be called."""
+        """Return the time at which `advance_searches` must next be called."""
         return min(
             (search.retry_at if search.queried_peer is None else search.deadline for search in self._searches.values()),
             default=inf,
         )
 
-    def _step(
+    def _advance_search(
         self, bounds: Bounds, search: SpaceSearch, weights_for: Callable[[Bounds], Weights], now: float
     ) -> SpaceSearchStep | None:
         if search.queried_peer is not None and now >= search.deadline:
             search.denied_by.add(search.queried_peer)
-            search.is_reply_pending[search.queried_peer] = True
+            search.reply_pending_by_peer[search.queried_peer] = True
             search.queried_peer = None
         if search.queried_peer is not None or now < search.retry_at:
             return None
@@ -156,10 +156,10 @@ class SpaceRequests:
             search.backoff_s = min(2 * search.backoff_s, limits.SPACE_BACKOFF_MAX_S)
             return SpaceSearchStep(bounds)
         search.queried_peer = self._pick_peer(weights)
-        search.is_reply_pending.setdefault(search.queried_peer, True)
+        search.reply_pending_by_peer.setdefault(search.queried_peer, True)
         search.nonce = self._rng.randint(1, MAX_NONCE)
         search.deadline = now + limits.SPACE_REQUEST_TIMEOUT_S
-        self._track_request(search.queried_peer, search.nonce, bounds)
+        self._record_sent_request(search.queried_peer, search.nonce, bounds)
         return SpaceSearchStep(bounds, search.queried_peer, RequestSpace(search.nonce, *bounds, bounds in self._in_use))
 
     def _pick_peer(self, weights: Weights) -> PeerName:
@@ -170,7 +170,7 @@ class SpaceRequests:
                 return peer
         return max(weights)
 
-    def _track_request(self, peer: PeerName, nonce: int, bounds: Bounds) -> None:
+    def _record_sent_request(self, peer: PeerName, nonce: int, bounds: Bounds) -> None:
         self._sent[peer, nonce] = bounds
         while len(self._sent) > limits.MAX_TRACKED_REQUESTS:
             self._sent.popitem(last=False)

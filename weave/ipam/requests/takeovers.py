@@ -15,8 +15,15 @@ from typing import TYPE_CHECKING, TypeAlias
 from weave.errors import LocalError
 from weave.ipam import limits
 from weave.ipam.effects import Outcome
-from weave.ipam.encoding.messages import MAX_NONCE, DenialReason, DenySpace, Message, RingViewRequest, RingViewResponse
-from weave.ipam.intervals import Intervals
+from weave.ipam.encoding.messages import (
+    MAX_NONCE,
+    DenySpace,
+    Message,
+    RingViewRequest,
+    RingViewResponse,
+    SpaceDenialReason,
+)
+from weave.ipam.intervals import IntervalSet
 from weave.ipam.ownership import RingOwnership
 from weave.names import PeerName
 
@@ -40,7 +47,7 @@ class Takeover:
     """When to stop waiting for responses; infinity until the view request is sent."""
 
 
-class Takeovers:
+class RangeTakeovers:
     """Takes over the ranges of dead peers, and passes the result of each takeover to the callback `end`."""
 
     def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: "Random", send: Send, on_done: End) -> None:
@@ -55,7 +62,7 @@ class Takeovers:
         """Start taking over the ranges of another peer, which must be unreachable."""
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
-    def answer_view_request(self, source: PeerName, query: RingViewRequest) -> RingViewResponse | DenySpace:
+    def answer_ring_view_request(self, source: PeerName, query: RingViewRequest) -> RingViewResponse | DenySpace:
         """Answer a `RingViewRequest` with the known ring records, starting with those that `query.peer` owns or wrote.
 
         The sender is either taking over the ranges of `query.peer` or syncing its own ranges. If the sender and this
@@ -64,7 +71,7 @@ class Takeovers:
         for request, takeover in list(self._takeovers.items()):
             if takeover.peer == query.peer and source != query.peer:
                 if source < self._local_peer:
-                    return DenySpace(query.nonce, DenialReason.IN_USE)
+                    return DenySpace(query.nonce, SpaceDenialReason.IN_USE)
                 self._abort(request, source)
         ranges = sorted(
             self._ownership.ring.ranges(), key=lambda range_: query.peer not in (range_.owner, range_.writer)
@@ -76,7 +83,7 @@ class Takeovers:
         """Return the intervals of a dead peer's ranges that contain IPs still in use on some host."""
         ring = self._ownership.ring
         space = self._ownership.space
-        in_use = Intervals(
+        in_use = IntervalSet(
             (address, address + 1)
             for address, peers in space.announced_addresses()
             if peer in peers or ring.range_at(address).owner == peer
@@ -86,7 +93,7 @@ class Takeovers:
                 in_use.add(address, address + 1)
         return in_use.coalesce(limits.MAX_INTERVALS)
 
-    def on_view_response(self, peer: PeerName, view: RingViewResponse) -> bool:
+    def on_ring_view_response(self, peer: PeerName, view: RingViewResponse) -> bool:
         """Record a peer's response to a `RingViewRequest`; return whether the response was expected."""
         for takeover in self._takeovers.values():
             if takeover.nonce == view.nonce and peer in takeover.awaited_peers:
@@ -94,7 +101,7 @@ class Takeovers:
                 return True
         return False
 
-    def on_denial(self, peer: PeerName, nonce: int) -> bool:
+    def on_ring_view_denied(self, peer: PeerName, nonce: int) -> bool:
         """Abort the takeover whose `RingViewRequest` was denied by `peer`; return whether there was such a takeover.
 
         The denial means that `peer` is taking over the same ranges.
@@ -116,7 +123,7 @@ class Takeovers:
         self._ownership.merge(
             self._ownership.ring.transfer_all(segments, self._local_peer, self._local_peer, limits.TAKEOVER_BUMP)
         )
-        self._ownership.reserve_addresses_of(peer)
+        self._ownership.reserve_addresses_used_by(peer)
         return sum(segment.size for segment in segments)
 
     def quarantine_taken_ranges(self, now: float) -> None:
@@ -127,7 +134,9 @@ class Takeovers:
 
     # --- time ----------------------------------------------------------------------------------------------------
 
-    def step(self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName] | None, now: float) -> None:
+    def advance_takeovers(
+        self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName] | None, now: float
+    ) -> None:
         """Advance each takeover of a dead peer's ranges.
 
         A takeover asks the other peers for their view of those ranges (`RingViewRequest`). The takeover ends once all
@@ -160,7 +169,7 @@ class Takeovers:
                 self._send(peer, RingViewRequest(takeover.nonce, takeover.peer))
 
     def deadline(self) -> float:
-        """Return the time at which `step` must next be called."""
+        """Return the time at which `advance_takeovers` must next be called."""
         return min((min(takeover.deadline, takeover.resend_at) for takeover in self._takeovers.values()), default=inf)
 
     def cancel(self, request: int) -> None:

@@ -27,7 +27,7 @@ from weave.kube.loadbalancers.endpoints import ParsedSlice, read_slice
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.registration import rfc3339_now
-from weave.kube.resource import NAMESPACES, SERVICE_EXPORTS, SERVICE_IMPORTS, SERVICES, Object, Resource, metadata
+from weave.kube.resource import NAMESPACES, SERVICE_EXPORTS, SERVICE_IMPORTS, SERVICES, ApiResource, Object, metadata
 from weave.kube.watch import list_and_watch
 from weave.system.reconciler import Reconciler
 
@@ -117,8 +117,8 @@ class ServiceExports:
         is_leader = allocator_delay_s(self._node, self._nodes.snapshot()) is not None
         for key, export in sorted(self._exports.snapshot().items()):
             if objects.export_validity_condition(services.get(key)).status and (
-                document := objects.export_document(
-                    key, export, services[key], self._slices.lookup(key), self._node, is_leader=is_leader
+                document := objects.build_export_json(
+                    key, export, services[key], self._slices.lookup_by_index(key), self._node, is_leader=is_leader
                 )
             ):
                 yield key, document
@@ -133,7 +133,7 @@ class ServiceExports:
         if not await self._router.is_ready() or not (report := await self._router.imports())["Synced"]:
             return
         errors = []
-        for write in list(self._pending_writes({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})):
+        for write in list(self._api_sync_jobs({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})):
             try:
                 with trio.fail_after(limits.REQUEST_DEADLINE_S):
                     await write()
@@ -147,7 +147,7 @@ class ServiceExports:
         if errors:
             raise EnvironmentFailure(errors[0])
 
-    def _pending_writes(self, imported: Mapping[str, ServiceImportReport]) -> Iterator[Callable[[], Awaitable[None]]]:
+    def _api_sync_jobs(self, imported: Mapping[str, ServiceImportReport]) -> Iterator[Callable[[], Awaitable[None]]]:
         """Yield one function for each ServiceExport and ServiceImport, which syncs that object to the API server.
 
         The writes are separate, so that an object that the API server rejects does not block the others.
@@ -160,7 +160,7 @@ class ServiceExports:
                 SERVICE_EXPORTS,
                 key,
                 export,
-                objects.export_status(
+                objects.service_export_status(
                     export,
                     services.get(key),
                     imported.get(key),
@@ -185,9 +185,11 @@ class ServiceExports:
             raise EnvironmentFailure(f"the ServiceImport {key} was not created by weave; delete that object")
         elif objects.needs_update(desired, existing):
             existing = await self._client.replace(SERVICE_IMPORTS.path(namespace, name), desired)
-        await self._set_status(SERVICE_IMPORTS, key, existing, objects.import_status(imported, existing, rfc3339_now()))
+        await self._set_status(
+            SERVICE_IMPORTS, key, existing, objects.service_import_status(imported, existing, rfc3339_now())
+        )
 
-    async def _set_status(self, kind: Resource, key: str, value: Object, status: Object) -> None:
+    async def _set_status(self, kind: ApiResource, key: str, value: Object, status: Object) -> None:
         if status == value.get("status"):
             return
         namespace, name = key.split("/")

@@ -18,7 +18,7 @@ MANAGED_BY = {"app.kubernetes.io/managed-by": "weave"}
 """The label of the ServiceImports that weave may change and delete."""
 
 
-class Condition(NamedTuple):
+class StatusCondition(NamedTuple):
     """The desired state of one status condition."""
 
     type: str
@@ -27,16 +27,20 @@ class Condition(NamedTuple):
     message: str
 
 
-def export_validity_condition(service: Object | None) -> Condition:
+def export_validity_condition(service: Object | None) -> StatusCondition:
     """Return the `Valid` condition of a service's ServiceExport. `service` is None if the service does not exist."""
     if service is None:
-        return Condition("Valid", False, "NoService", "this namespace has no Service of this name; create the Service")
+        return StatusCondition(
+            "Valid", False, "NoService", "this namespace has no Service of this name; create the Service"
+        )
     if as_mapping(service.get("spec")).get("type") == "ExternalName":
-        return Condition("Valid", False, "InvalidServiceType", "a Service of type ExternalName cannot be exported")
-    return Condition("Valid", True, "Valid", "the Service can be exported")
+        return StatusCondition(
+            "Valid", False, "InvalidServiceType", "a Service of type ExternalName cannot be exported"
+        )
+    return StatusCondition("Valid", True, "Valid", "the Service can be exported")
 
 
-def export_document(
+def build_export_json(
     key: str, export: Object, service: Object, slices: Iterable[ParsedSlice], node: str, *, is_leader: bool
 ) -> Document | None:
     """Return an exported service's settings and its ready endpoints on `node`, as a JSON document for the router.
@@ -96,21 +100,23 @@ def _service_properties(spec: Object) -> dict[str, str]:
     return {name: value for name, value in properties.items() if value}
 
 
-def export_status(
+def service_export_status(
     export: Object, service: Object | None, imported: ServiceImportReport | None, cluster: str, refusal: str, now: str
 ) -> Object:
     """Return the status of a ServiceExport. `refusal` is the router's reason to refuse the export, if it has one."""
     valid = export_validity_condition(service)
     exporters = [] if imported is None else [exporter["Name"] for exporter in imported["Clusters"]]
-    conflict = Condition("Conflict", False, "NoConflicts", "no export of another cluster conflicts with this export")
+    conflict = StatusCondition(
+        "Conflict", False, "NoConflicts", "no export of another cluster conflicts with this export"
+    )
     if not valid.status or refusal:
-        ready = Condition("Ready", False, "Failed", f"cannot export the Service: {refusal or valid.message}")
+        ready = StatusCondition("Ready", False, "Failed", f"cannot export the Service: {refusal or valid.message}")
     elif imported is None or cluster not in exporters:
-        ready = Condition("Ready", False, "Pending", "the routers have not published the export yet")
+        ready = StatusCondition("Ready", False, "Pending", "the routers have not published the export yet")
     else:
-        ready = Condition("Ready", True, "Exported", "the Service is exported to all joined clusters")
+        ready = StatusCondition("Ready", True, "Exported", "the Service is exported to all joined clusters")
         if imported["Conflicts"]:
-            conflict = Condition(
+            conflict = StatusCondition(
                 "Conflict",
                 True,
                 ",".join(imported["Conflicts"]),
@@ -179,11 +185,11 @@ def needs_update(desired: Object, existing: Object) -> bool:
     )
 
 
-def import_status(imported: ServiceImportReport, existing: Object, now: str) -> Object:
+def service_import_status(imported: ServiceImportReport, existing: Object, now: str) -> Object:
     """Return the status of a ServiceImport."""
-    ready = Condition("Ready", True, "Ready", f"the service resolves in {api.CLUSTERSET_DOMAIN}")
+    ready = StatusCondition("Ready", True, "Ready", f"the service resolves in {api.CLUSTERSET_DOMAIN}")
     if not imported["Headless"] and not imported["Addresses"]:
-        ready = Condition(
+        ready = StatusCondition(
             "Ready",
             False,
             "Pending",
@@ -201,7 +207,7 @@ def is_managed(value: Object) -> bool:
     return MANAGED_BY.items() <= as_mapping(metadata(value).get("labels")).items()
 
 
-def _merge_conditions(value: Object, desired: Sequence[Condition], now: str) -> list[Object]:
+def _merge_conditions(value: Object, desired: Sequence[StatusCondition], now: str) -> list[Object]:
     """Return an object's status conditions, updated with the `desired` conditions.
 
     A condition's `lastTransitionTime` changes only when the condition's `status` changes.

@@ -15,7 +15,7 @@ import trio
 
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.config_map import ConfigMapKey
+from weave.kube.config_map import SingleKeyConfigMap
 from weave.kube.events import EventPoster
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer
@@ -31,7 +31,7 @@ from weave.kube.loadbalancers.requests import (
     unsupported_annotations,
 )
 from weave.kube.loadbalancers.statuses import (
-    StatusChange,
+    ServiceStatusChange,
     allocation_failed_event,
     ip_assigned_event,
     plan_ip_additions,
@@ -86,7 +86,7 @@ class ExternalIpAllocator:
         self._services = services
         self._nodes = nodes
         self._events = events
-        self._record = ConfigMapKey(client, namespace, NAME, KEY)
+        self._record = SingleKeyConfigMap(client, namespace, NAME, KEY)
         self._warning_reported_at: dict[tuple[str, str], float] = {}
         """The time at which each current warning was reported, by service key and message."""
         self.reconciler = Reconciler(
@@ -154,7 +154,7 @@ class ExternalIpAllocator:
                 await self._reread_service(services, key)
             confirmed |= unconfirmed
 
-    async def _set_status(self, services: _Services, change: StatusChange) -> bool:
+    async def _set_status(self, services: _Services, change: ServiceStatusChange) -> bool:
         """Write a service's external IPs to its status. On HTTP 409 or 404, reread the service and return False."""
         namespace, _, name = change.key.partition("/")
         patch = status_patch(services[change.key], change.addresses)
@@ -169,7 +169,7 @@ class ExternalIpAllocator:
 
     async def _reread_service(self, services: _Services, key: str) -> None:
         namespace, _, name = key.partition("/")
-        service = await self._client.find(SERVICES.path(namespace, name))
+        service = await self._client.get_or_none(SERVICES.path(namespace, name))
         if service is not None and keep_if_load_balancer(service):
             services[key] = service
         else:

@@ -50,7 +50,7 @@ def assign_external_ips(
     """Return the new IP allocations. `reserved` maps the IPs of other load balancers to their services."""
     table = _AllocationTable(ranges, pools or {}, reserved or {})
     foreign = {
-        key: _foreign_ip_message(request)
+        key: _other_load_balancer_message(request)
         for key, request in requests.items()
         if not request.has_weave_class
         and key not in record
@@ -255,7 +255,7 @@ def _describe_errors(table: _AllocationTable, request: IpRequest, error: str) ->
     return f"{message}; the service keeps {_format_addresses(addresses)}" if message and addresses else message
 
 
-def _foreign_ip_message(request: IpRequest) -> str:
+def _other_load_balancer_message(request: IpRequest) -> str:
     namespace, _, name = request.key.partition("/")
     return (
         f"the service has the IP {_format_addresses(request.current_ips)} from another load balancer, "

@@ -134,7 +134,7 @@ class LoadBalancerController:
 
     def _service_documents(self, services: Mapping[str, Object]) -> dict[str, Document]:
         options = self._options
-        documents = service_documents(services, self._slices.lookup, options.external_pools, options.ranges)
+        documents = service_documents(services, self._slices.lookup_by_index, options.external_pools, options.ranges)
         exclusion = {"excluded": [options.node]} if self._is_excluded else {}
         return {key: {**document, **exclusion} for key, document in documents.items()}
 

@@ -20,7 +20,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.kube.delta import Document
 from weave.kube.loadbalancers.endpoints import ParsedSlice, SliceEndpoint
 from weave.kube.loadbalancers.pool_config import PoolConfig
-from weave.kube.loadbalancers.requests import LOCAL, Port, is_managed, protocol_and_port, status_addresses
+from weave.kube.loadbalancers.requests import LOCAL, Port, is_weave_load_balancer, protocol_and_port, status_addresses
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
 
 MAX_BACKENDS = 1000
@@ -43,7 +43,9 @@ def service_documents(
         service = services[key]
         addresses = status_addresses(services[key])
         taken = {port for address in addresses for port in used[address]}
-        if (document := service_document(key, service, slices(key), pool_config, pods, taken=taken)) is not None:
+        if (
+            document := load_balancer_service_json(key, service, slices(key), pool_config, pods, taken=taken)
+        ) is not None:
             documents[key] = document
             for address in addresses:
                 used[address].update(map(protocol_and_port, _unclaimed_ports(service, taken)))
@@ -55,7 +57,7 @@ def _unclaimed_ports(service: Object, taken: Collection[Port]) -> list[Object]:
     return [port for port in ports if protocol_and_port(port) not in taken]
 
 
-def service_document(
+def load_balancer_service_json(
     key: str,
     service: Object,
     slices: Sequence[ParsedSlice],
@@ -69,14 +71,14 @@ def service_document(
     The ports in `taken`, which an older service uses on a shared IP, are omitted.
     """
     addresses = [str(address) for address in status_addresses(service) if address in pool_config.all_ranges]
-    if not addresses or not is_managed(service, is_default_class=pool_config.is_default_class):
+    if not addresses or not is_weave_load_balancer(service, is_default_class=pool_config.is_default_class):
         return None
     spec = as_mapping(service.get("spec"))
     networks = tuple(pods)
     endpoints = [endpoint for endpoint_slice in slices for endpoint in endpoint_slice.endpoints]
     on_host = {endpoint for endpoint in endpoints if not any(endpoint.address in network for network in networks)}
     sources = as_list(spec.get("loadBalancerSourceRanges"))
-    ports = _port_documents(_unclaimed_ports(service, taken), slices, on_host)
+    ports = _ports_with_backends(_unclaimed_ports(service, taken), slices, on_host)
     return {
         "service": key,
         "addresses": addresses,
@@ -95,7 +97,7 @@ def _valid_source_ranges(sources: Iterable[object]) -> Iterator[str]:
             yield str(ip_network(as_text(source).strip(), strict=False))
 
 
-def _port_documents(
+def _ports_with_backends(
     ports: Sequence[Object], slices: Sequence[ParsedSlice], on_host: set[SliceEndpoint]
 ) -> list[Document]:
     most = max(1, MAX_BACKENDS // max(1, len(ports)))

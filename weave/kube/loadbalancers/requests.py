@@ -86,11 +86,11 @@ def read_requests(services: Mapping[str, Object], *, is_default_class: bool) -> 
     return {
         key: _read_request(key, service)
         for key, service in services.items()
-        if is_managed(service, is_default_class=is_default_class)
+        if is_weave_load_balancer(service, is_default_class=is_default_class)
     }
 
 
-def is_managed(service: Object, *, is_default_class: bool) -> bool:
+def is_weave_load_balancer(service: Object, *, is_default_class: bool) -> bool:
     """Return whether weave is the load balancer of a service."""
     spec = as_mapping(service.get("spec"))
     name = as_text(spec.get("loadBalancerClass"))
@@ -110,7 +110,7 @@ def other_load_balancer_ips(services: Mapping[str, Object], *, is_default_class:
         _read_request(key, service)
         for key, service in sorted(services.items())
         if as_mapping(service.get("spec")).get("type") == LOAD_BALANCER
-        and not is_managed(service, is_default_class=is_default_class)
+        and not is_weave_load_balancer(service, is_default_class=is_default_class)
     ]
     return {address: other.key for other in others for address in (*other.current_ips, *other.requested_ips)}
 

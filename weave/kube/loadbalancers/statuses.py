@@ -21,7 +21,7 @@ UNSUPPORTED = "UnsupportedAnnotation"
 
 
 @dataclass(frozen=True, slots=True)
-class StatusChange:
+class ServiceStatusChange:
     """The desired IPs in the status of a service."""
 
     key: str
@@ -30,7 +30,7 @@ class StatusChange:
 
 def plan_ip_removals(
     services: Mapping[str, Object], requests: Mapping[str, IpRequest], before: Record, decision: AllocationResult
-) -> list[StatusChange]:
+) -> list[ServiceStatusChange]:
     """Return the status updates that remove external IPs from services.
 
     The caller applies these updates before those of `plan_ip_additions`, so that an IP never moves to a service while
@@ -47,20 +47,20 @@ def plan_ip_removals(
             continue
         left = tuple(address for address in present if address in kept)
         if left != present:
-            changes.append(StatusChange(key, left))
+            changes.append(ServiceStatusChange(key, left))
     return changes
 
 
 def plan_ip_additions(
     services: Mapping[str, Object], requests: Mapping[str, IpRequest], decision: AllocationResult
-) -> list[StatusChange]:
+) -> list[ServiceStatusChange]:
     """Return the status updates that add external IPs to services."""
     changes = []
     for key in sorted(requests):
         present = status_addresses(services[key])
         desired = _desired_ips(key, present, decision)
         if desired != present:
-            changes.append(StatusChange(key, desired))
+            changes.append(ServiceStatusChange(key, desired))
     return changes
 
 

@@ -18,7 +18,7 @@ from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.failure import CONFLICT, ApiFailure
 from weave.kube.names.stub_zone import CONFIGURATIONS, CUSTOM, DAEMON_SET_NAME, NAMESPACE
-from weave.kube.resource import ROLE_BINDINGS, ROLES, SERVICE_ACCOUNTS, Resource, as_mapping, as_text, metadata
+from weave.kube.resource import ROLE_BINDINGS, ROLES, SERVICE_ACCOUNTS, ApiResource, as_mapping, as_text, metadata
 
 NAME = "weave-net-cleanup"
 RULES = (
@@ -33,7 +33,7 @@ RULES = (
 )
 
 
-class CleanupServiceAccount:
+class UninstallServiceAccount:
     """The ServiceAccount that removes the stub zone on uninstall. Its token is renewed before it expires."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
@@ -91,7 +91,7 @@ class CleanupServiceAccount:
             await (self.client or self._client).delete(ROLES.path(NAMESPACE, NAME))
 
     async def _create_if_missing(
-        self, kind: Resource, content: Mapping[str, object], owner: Mapping[str, object] | None = None
+        self, kind: ApiResource, content: Mapping[str, object], owner: Mapping[str, object] | None = None
     ) -> Mapping[str, object]:
         """Create a Kubernetes object and return it. An object that already exists is left unchanged."""
         meta = {

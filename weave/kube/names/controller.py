@@ -22,10 +22,10 @@ from weave.kube.delta import Document, delta_messages
 from weave.kube.endpoint_slices import watch_slices
 from weave.kube.failure import DENIED, FORBIDDEN, ApiFailure
 from weave.kube.informer import Informer, keep_unparsed
-from weave.kube.names.cleanup import CleanupServiceAccount
+from weave.kube.names.cleanup import UninstallServiceAccount
 from weave.kube.names.corefile import StubZone
 from weave.kube.names.pod_names import desired_dns_records, registered_dns_records
-from weave.kube.names.services import dns_documents
+from weave.kube.names.services import service_dns_json_chunks
 from weave.kube.names.stub_zone import StubZoneEditor
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
@@ -53,7 +53,7 @@ class StubZoneController:
                 options.dns.domain, options.ranges, options.dns.addresses, has_clusterset=bool(options.dns.cluster_name)
             ),
         )
-        self._account = CleanupServiceAccount(client, options.namespace)
+        self._account = UninstallServiceAccount(client, options.namespace)
         self._has_coredns = True
         self._zone = Reconciler(
             "stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS", max_backoff_s=inf
@@ -239,7 +239,7 @@ class ClusterDnsSync:
         """Return the DNS data of all services, to be synced to the router."""
         for key, service in self.services.snapshot().items():
             if key not in self._documents:
-                self._documents[key] = dns_documents(key, service, self.slices.lookup(key))
+                self._documents[key] = service_dns_json_chunks(key, service, self.slices.lookup_by_index(key))
         return {key: document for documents in self._documents.values() for key, document in documents.items()}
 
     def _evict_cached_documents(self, services: Iterable[str]) -> None:

@@ -21,12 +21,12 @@ MAX_PORTS_PER_PART = 100
 """The limit on the ports of one endpoint in one document."""
 
 
-def dns_documents(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
+def service_dns_json_chunks(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
     """Return a service's IPs, ports and endpoints as JSON objects for the router's DNS server.
 
     The first object has the key `key`. A service too large for one message continues in `key/1`, `key/2` and so on.
     """
-    parts = split_document(service_to_dns_document(service, slices))
+    parts = split_service_into_chunks(service_to_dns_document(service, slices))
     return {f"{key}/{number}" if number else key: part for number, part in enumerate(parts)}
 
 
@@ -51,7 +51,7 @@ def service_to_dns_document(service: Object, slices: Iterable[Object]) -> Docume
     }
 
 
-def split_document(document: Document) -> list[Document]:
+def split_service_into_chunks(document: Document) -> list[Document]:
     """Split a service's ports and endpoints over JSON objects that each fit into one message to the router."""
     if "endpoints" not in document or _encoded_size(document) <= PART_BYTES:
         return [document]

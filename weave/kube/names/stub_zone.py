@@ -61,7 +61,7 @@ class StubZoneEditor:
 
     async def reconcile(self, *, is_enabled: bool) -> bool:
         """Add or remove the stub zone; return whether a CoreDNS configuration exists."""
-        file = await self._find_entry(is_enabled=is_enabled)
+        file = await self._find_coredns_config_entry(is_enabled=is_enabled)
         if file is not None:
             await self._update_entry(file, is_enabled=is_enabled)
         return file is not None
@@ -69,7 +69,7 @@ class StubZoneEditor:
     async def remove(self) -> None:
         """Remove the stub zone; raise `EnvironmentFailure` if every attempt conflicts with another writer."""
         for _ in range(limits.REMOVAL_ATTEMPTS):
-            file = await self._find_entry(is_enabled=False)
+            file = await self._find_coredns_config_entry(is_enabled=False)
             if file is None or await self._update_entry(file, is_enabled=False):
                 return
         raise EnvironmentFailure(
@@ -83,10 +83,10 @@ class StubZoneEditor:
 
     async def is_weave_being_uninstalled(self, namespace: str) -> bool:
         """Return whether weave is being uninstalled rather than restarted."""
-        daemon_set = await self._client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME))
+        daemon_set = await self._client.get_or_none(DAEMON_SETS.path(namespace, DAEMON_SET_NAME))
         return daemon_set is None or bool(metadata(daemon_set).get("deletionTimestamp"))
 
-    async def _find_entry(self, *, is_enabled: bool) -> _ConfigMapEntry | None:
+    async def _find_coredns_config_entry(self, *, is_enabled: bool) -> _ConfigMapEntry | None:
         """Return the ConfigMap key that the stub zone belongs in; None if the cluster has no CoreDNS configuration."""
         for name in CONFIGURATIONS:
             if (config_map := await self._read_config_map(name)) is None:
@@ -131,7 +131,7 @@ class StubZoneEditor:
         )
 
     async def _read_config_map(self, name: str) -> Mapping[str, object] | None:
-        return await self._client.find(CONFIG_MAPS.path(NAMESPACE, name))
+        return await self._client.get_or_none(CONFIG_MAPS.path(NAMESPACE, name))
 
     async def _write_entry(self, file: _ConfigMapEntry) -> bool:
         """Write the ConfigMap by compare-and-swap; return False on a conflict."""

@@ -23,7 +23,12 @@ from weave.kube.client import KubeClient
 from weave.kube.delta import Document, delta_messages
 from weave.kube.failure import CONFLICT, DENIED, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer, keep_unparsed
-from weave.kube.networks.plans import NetworkDefinitions, add_labels, has_networks_annotation, pod_document
+from weave.kube.networks.plans import (
+    NetworkDefinitions,
+    add_pod_and_namespace_labels,
+    desired_pod_interfaces_json,
+    has_networks_annotation,
+)
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.options import NodeOptions
 from weave.kube.resource import (
@@ -260,7 +265,9 @@ class PodNetworks:
         """
         has_networks = self._options.has_secondary_networks and not has_multus(self._options.cni_conf)
         return {
-            key: add_labels(pod_document(pod, definitions, has_networks=has_networks), pod, namespace)
+            key: add_pod_and_namespace_labels(
+                desired_pod_interfaces_json(pod, definitions, has_networks=has_networks), pod, namespace
+            )
             for key, pod in pods.items()
             if (namespace := definitions.namespaces.get(key.partition("/")[0])) is not None
             and (has_definitions or not has_networks or not has_networks_annotation(pod))

@@ -85,7 +85,7 @@ def has_networks_annotation(pod: object) -> bool:
     return any(as_text(annotations.get(key)).strip() for key in (NETWORKS, DEFAULT_NETWORK))
 
 
-def pod_document(pod: object, definitions: NetworkDefinitions, *, has_networks: bool = True) -> Document:
+def desired_pod_interfaces_json(pod: object, definitions: NetworkDefinitions, *, has_networks: bool = True) -> Document:
     """Return a pod's desired interfaces, as the JSON document that the agent sends to the router.
 
     If `has_networks` is false, secondary networks are ignored, and only the annotations for the weave interface apply.
@@ -114,7 +114,7 @@ def pod_document(pod: object, definitions: NetworkDefinitions, *, has_networks: 
     return {**document, "interfaces": [interface.to_json for interface in interfaces]}
 
 
-def add_labels(document: Document, pod: object, namespace: object) -> Document:
+def add_pod_and_namespace_labels(document: Document, pod: object, namespace: object) -> Document:
     """Add the labels of a pod and of its namespace to the JSON document that describes the pod to the router.
 
     The labels are for the network policies of clusters that are connected with `weave cluster join`.

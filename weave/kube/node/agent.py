@@ -135,7 +135,7 @@ class Agent:
 
     async def _prepare_node_for_pods(self) -> None:
         await self._router.expose()
-        if self._options.expects_npc and not await self._policy.has_rules():
+        if self._options.expects_npc and not await self._policy.has_loaded_rules():
             raise EnvironmentFailure(
                 f"waiting for the policy controller at {self._options.npc_socket} to load its "
                 "rules; to run without network policy, set EXPECT_NPC=0"
@@ -215,7 +215,7 @@ class Agent:
             )
         if self._reclaimer is None or self._reclaimer.saved.peer != saved.peer:
             self._reclaimer = self._build_reclaim_service(saved)
-        await self._reclaimer.step()
+        await self._reclaimer.execute_next_step()
         if self._reclaimer.made_progress:
             self._trigger_reclaim()
 

@@ -156,7 +156,7 @@ class RouterClient(_UnixSocketClient):
 class PolicyClient(_UnixSocketClient):
     """A client of the policy controller's status API."""
 
-    async def has_rules(self) -> bool:
+    async def has_loaded_rules(self) -> bool:
         """Return whether the policy controller has loaded the rules that block a new pod until its policies apply."""
         try:
             status = decode_json(await self._request("GET", "policy", "status"))

@@ -81,7 +81,7 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
         _write_if_changed(paths.bin_dir / plugin, content, EXECUTABLE)
     path = paths.conf_dir / CONFLIST
     before = read_file(path)
-    if before is not None and not _is_unedited(before):
+    if before is not None and not _has_valid_checksum(before):
         return False
     desired = render_conflist(hairpin=hairpin, portmap_versions=portmap_versions)
     _write_if_changed(path, desired.encode(), READABLE)
@@ -92,7 +92,7 @@ def remove_configuration(paths: CniPaths) -> bool:
     """Remove the CNI configuration unless an operator has edited it; return whether it was removed."""
     path = paths.conf_dir / CONFLIST
     content = read_file(path)
-    if content is None or not _is_unedited(content):
+    if content is None or not _has_valid_checksum(content):
         return False
     remove_file(path)
     return True
@@ -109,7 +109,7 @@ def _write_if_changed(path: Path, content: bytes, mode: int) -> None:
         write_file(path, content, mode)
 
 
-def _is_unedited(content: bytes) -> bool:
+def _has_valid_checksum(content: bytes) -> bool:
     try:
         document = json.loads(content)
         return isinstance(document, dict) and document.pop(SEAL, None) == _checksum(document)

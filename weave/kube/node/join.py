@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from weave.kube import limits
-from weave.kube.node.membership import ClusterRecord, add_member, create_record, finalize_ipam_seed
+from weave.kube.node.membership import ClusterMembershipRecord, add_member, create_record, finalize_ipam_seed
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class JoinInputs:
     node: str
     range: str
     saved_membership: SavedMembership
-    record: ClusterRecord | None
+    record: ClusterMembershipRecord | None
     nodes: Set[str]
     """All nodes of the cluster by name."""
     ring_members: Set[str]
@@ -50,10 +50,10 @@ class JoinInputs:
 
 
 @dataclass(frozen=True, slots=True)
-class WriteRecord:
+class WriteClusterRecord:
     """Write this cluster record by compare-and-swap."""
 
-    record: ClusterRecord
+    record: ClusterMembershipRecord
     adds_local_peer: bool
 
 
@@ -85,7 +85,7 @@ class RefuseJoin:
     reason: str
 
 
-Verdict: TypeAlias = WriteRecord | StartRouter | ResetRouterState | RetryJoin | RefuseJoin
+Verdict: TypeAlias = WriteClusterRecord | StartRouter | ResetRouterState | RetryJoin | RefuseJoin
 
 
 def decide_join_step(now: JoinInputs) -> Verdict:
@@ -104,33 +104,33 @@ def decide_join_step(now: JoinInputs) -> Verdict:
     if reason:
         return ResetRouterState(reason)
     if not now.is_registered:
-        return WriteRecord(add_member(record, now.peer, now.node), adds_local_peer=True)
+        return WriteClusterRecord(add_member(record, now.peer, now.node), adds_local_peer=True)
     if record.seed:
         return StartRouter(record.seed)
     missing = now.nodes - {member.node for member in record.members.values()}
     if not missing or now.waited_s >= limits.BOOTSTRAP_WAIT_S:
-        return WriteRecord(finalize_ipam_seed(record, now.nodes | {now.node}), adds_local_peer=False)
+        return WriteClusterRecord(finalize_ipam_seed(record, now.nodes | {now.node}), adds_local_peer=False)
     return RetryJoin(f"waiting up to {limits.BOOTSTRAP_WAIT_S:g} s for {len(missing)} more nodes to register")
 
 
-def _decide_without_record(now: JoinInputs, record: ClusterRecord | None) -> Verdict:
+def _decide_without_record(now: JoinInputs, record: ClusterMembershipRecord | None) -> Verdict:
     """Return the step that creates a new cluster's membership record, restores a lost record, or waits for one."""
     if now.saved_membership.seed:
         base = create_record(now.new_record_id, now.range, now.saved_membership.seed)
         if record is not None:  # other nodes created a new record, but it has no seed, so no router uses it yet
             base = replace(record, seed=now.saved_membership.seed)
-        return WriteRecord(add_member(base, now.peer, now.node), adds_local_peer=True)
+        return WriteClusterRecord(add_member(base, now.peer, now.node), adds_local_peer=True)
     if now.ring_members:
         return RetryJoin(
             "the cluster record is missing, but other nodes run; waiting until one of them restores it: "
             + ", ".join(sorted(now.ring_members)[:5])
         )
-    return WriteRecord(
+    return WriteClusterRecord(
         add_member(create_record(now.new_record_id, now.range), now.peer, now.node), adds_local_peer=True
     )
 
 
-def _unusable_state_reason(now: JoinInputs, record: ClusterRecord) -> str:
+def _unusable_state_reason(now: JoinInputs, record: ClusterMembershipRecord) -> str:
     """Return the reason to discard the router state on this node's disk; empty if the state is usable."""
     if now.saved_membership.seed and record.seed != now.saved_membership.seed:
         return "the cluster's IPAM ring differs from the ring on this node's disk"

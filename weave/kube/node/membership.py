@@ -26,7 +26,7 @@ MAX_NAME = 253
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class ClusterMember:
     """A peer that can allocate addresses."""
 
     node: str
@@ -39,14 +39,14 @@ class LeavingMember:
     """A former member of the cluster, whose IP ranges another peer takes over."""
 
     node: str
-    claimant: str
+    takeover_peer: str
     """The peer that takes over the addresses; empty if none has claimed them yet."""
     term: int
     """Incremented at every claim, so that other agents can detect a stalled claim."""
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterRecord:
+class ClusterMembershipRecord:
     """The cluster record: the membership state that all agents share in a ConfigMap."""
 
     record_id: str
@@ -54,33 +54,33 @@ class ClusterRecord:
     range: str
     seed: tuple[str, ...]
     """The peers of the initial allocation; empty until it is sealed."""
-    members: Mapping[str, Member]
+    members: Mapping[str, ClusterMember]
     leaving: Mapping[str, LeavingMember]
 
 
-def create_record(record_id: str, range_: str, seed: tuple[str, ...] = ()) -> ClusterRecord:
+def create_record(record_id: str, range_: str, seed: tuple[str, ...] = ()) -> ClusterMembershipRecord:
     """Create a cluster record without members. To restore a lost record, pass the existing IPAM ring's seed."""
-    return ClusterRecord(record_id, range_, seed, {}, {})
+    return ClusterMembershipRecord(record_id, range_, seed, {}, {})
 
 
-def add_member(record: ClusterRecord, peer: str, node: str) -> ClusterRecord:
+def add_member(record: ClusterMembershipRecord, peer: str, node: str) -> ClusterMembershipRecord:
     """Return the membership record with a new peer added. An earlier peer of the same node is marked as leaving."""
     before = record.members.get(peer)
     replaced = {other: member for other, member in record.members.items() if member.node == node and other != peer}
     members = {other: member for other, member in record.members.items() if other not in replaced}
-    members[peer] = Member(node, 1 if before is None else before.start_count + 1)
+    members[peer] = ClusterMember(node, 1 if before is None else before.start_count + 1)
     leaving = {**record.leaving, **{other: LeavingMember(node, "", 0) for other in replaced}}
     return replace(record, members=members, leaving=leaving)
 
 
-def finalize_ipam_seed(record: ClusterRecord, nodes: Set[str]) -> ClusterRecord:
+def finalize_ipam_seed(record: ClusterMembershipRecord, nodes: Set[str]) -> ClusterMembershipRecord:
     """Return the membership record with its IPAM seed set permanently to the members whose nodes still exist."""
     assert not record.seed, "the initial allocation is already sealed"
     present = sorted(peer for peer, member in record.members.items() if member.node in nodes)
     return replace(record, seed=tuple(present[: limits.MAX_SEED]))
 
 
-def claim_leaving_member(record: ClusterRecord, peer: str, claimant: str) -> ClusterRecord:
+def claim_leaving_member(record: ClusterMembershipRecord, peer: str, claimant: str) -> ClusterMembershipRecord:
     """Return the membership record with `peer` marked as leaving, and `claimant` as the peer that takes its IPs."""
     member = record.members.get(peer)
     leaving = record.leaving.get(peer)
@@ -91,7 +91,7 @@ def claim_leaving_member(record: ClusterRecord, peer: str, claimant: str) -> Clu
     return replace(record, members=members, leaving={**record.leaving, peer: LeavingMember(node, claimant, term)})
 
 
-def remove_leaving_member(record: ClusterRecord, peer: str) -> ClusterRecord:
+def remove_leaving_member(record: ClusterMembershipRecord, peer: str) -> ClusterMembershipRecord:
     """Return the membership record with a leaving peer removed, after the takeover of that peer's addresses."""
     return replace(record, leaving={other: leaving for other, leaving in record.leaving.items() if other != peer})
 
@@ -99,7 +99,7 @@ def remove_leaving_member(record: ClusterRecord, peer: str) -> ClusterRecord:
 # --- as text ---------------------------------------------------------------------------------------------------------
 
 
-def encode_record(record: ClusterRecord) -> str:
+def encode_record(record: ClusterMembershipRecord) -> str:
     """Return the cluster's membership record as canonical JSON."""
     return json.dumps(
         {
@@ -112,7 +112,7 @@ def encode_record(record: ClusterRecord) -> str:
                 for peer, member in sorted(record.members.items())
             },
             "leaving": {
-                peer: {"node": leaving.node, "by": leaving.claimant, "term": leaving.term}
+                peer: {"node": leaving.node, "by": leaving.takeover_peer, "term": leaving.term}
                 for peer, leaving in sorted(record.leaving.items())
             },
         },
@@ -120,7 +120,7 @@ def encode_record(record: ClusterRecord) -> str:
     )
 
 
-def decode_record(content: str) -> ClusterRecord:
+def decode_record(content: str) -> ClusterMembershipRecord:
     """Parse the cluster's membership record from JSON; raise `RemoteError` if it is invalid."""
     if len(content) > MAX_RECORD_CHARS:
         raise RemoteError(f"the cluster record is longer than {MAX_RECORD_CHARS} characters")
@@ -135,12 +135,12 @@ def decode_record(content: str) -> ClusterRecord:
     seed = document.get("seed")
     if not isinstance(seed, list) or len(seed) > limits.MAX_SEED:
         raise RemoteError("invalid IPAM seed in the cluster record")
-    return ClusterRecord(
+    return ClusterMembershipRecord(
         _parse_name(document.get("birth")),
         _parse_name(document.get("range")),
         tuple(_parse_name(peer) for peer in seed),
         {
-            _parse_name(peer): Member(_parse_name(entry.get("node")), _parse_count(entry.get("starts")))
+            _parse_name(peer): ClusterMember(_parse_name(entry.get("node")), _parse_count(entry.get("starts")))
             for peer, entry in _read_entries(document, "members")
         },
         {

@@ -88,11 +88,11 @@ def choose_peer_addresses(nodes: Mapping[str, NodeView], local_peer: str) -> tup
     else:
         chosen = [names[(at + (1 << step)) % count] for step in range((count - 1).bit_length())]
     family = _ip_version(nodes[local_peer].addresses[0]) if local_peer in nodes and nodes[local_peer].addresses else 4
-    addresses = (_address_of(nodes[name], family) for name in chosen if name in nodes)
+    addresses = (_preferred_node_address(nodes[name], family) for name in chosen if name in nodes)
     return tuple(dict.fromkeys(address for address in addresses if address))
 
 
-def _address_of(node: NodeView, family: int) -> str:
+def _preferred_node_address(node: NodeView, family: int) -> str:
     """Return the node's first address of the given IP family, or fall back to the other IP family."""
     same = [address for address in node.addresses if _ip_version(address) == family]
     return next(iter([*same, *node.addresses]), "")

@@ -163,7 +163,7 @@ class NodeOptions:
         return _parse_subnets(self.range)
 
     @property
-    def range_error(self) -> str:
+    def pod_range_conflict_error(self) -> str:
         """Return an error and its fix if the pod range contains the API server's cluster IP; otherwise empty."""
         try:
             service = parse_address(self.service_host)

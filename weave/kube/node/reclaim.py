@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from weave.kube import limits
-from weave.kube.node.membership import ClusterRecord, LeavingMember
+from weave.kube.node.membership import ClusterMembershipRecord, LeavingMember
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,13 +47,13 @@ class RejoinCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class Idle:
+class WaitForClusterChange:
     """Wait until the given time, or until the cluster state changes."""
 
     until: float
 
 
-Step: TypeAlias = ClaimPeerRanges | TakeOverPeerRanges | LocalPeerRemoved | RejoinCluster | Idle
+Step: TypeAlias = ClaimPeerRanges | TakeOverPeerRanges | LocalPeerRemoved | RejoinCluster | WaitForClusterChange
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class Reclaimer:
     _observed_claims: dict[str, tuple[LeavingMember, float]] = field(default_factory=dict)
     _takeover_postponed_until: dict[str, float] = field(default_factory=dict)
 
-    def deleted_peers(self, record: ClusterRecord, nodes: Set[str]) -> dict[str, str]:
+    def deleted_peers(self, record: ClusterMembershipRecord, nodes: Set[str]) -> dict[str, str]:
         """Return the peers whose nodes were deleted, with their node names. The local peer is excluded."""
         return {
             peer: member.node
@@ -75,7 +75,7 @@ class Reclaimer:
             if member.node not in nodes and peer != self.local_peer
         }
 
-    def next_step(self, record: ClusterRecord, nodes: Set[str], reachable: Set[str], now: float) -> Step:
+    def next_step(self, record: ClusterMembershipRecord, nodes: Set[str], reachable: Set[str], now: float) -> Step:
         """Return the next step in reclaiming the IP ranges of deleted nodes.
 
         `reachable` has the peers that the router can still reach although their Node is deleted.
@@ -89,16 +89,16 @@ class Reclaimer:
             if self._takeover_postponed_until.get(peer, now) > now:
                 continue
             if (
-                leaving.claimant == self.local_peer
+                leaving.takeover_peer == self.local_peer
                 and now - self._claimed_at.get(peer, float("-inf")) < limits.CLAIM_VALID_S
             ):
                 return TakeOverPeerRanges(peer)
-            if self._is_claimable(record, peer, leaving, now):
+            if self._may_claim_leaving_member(record, peer, leaving, now):
                 return ClaimPeerRanges(peer, "")
         for peer, node in self.deleted_peers(record, nodes).items():
             if peer not in reachable:
                 return ClaimPeerRanges(peer, node)
-        return Idle(
+        return WaitForClusterChange(
             min(
                 [
                     now + limits.POLL_RECORD_S,
@@ -120,7 +120,7 @@ class Reclaimer:
         self._claimed_at.pop(peer, None)
         self._takeover_postponed_until[peer] = now + limits.REFUSED_RETRY_S
 
-    def _observe_claims(self, record: ClusterRecord, now: float) -> None:
+    def _observe_claims(self, record: ClusterMembershipRecord, now: float) -> None:
         """Record when each claim on a deleted node's IP ranges last changed, so that a stalled claim can expire."""
         self._observed_claims = {
             peer: (
@@ -136,6 +136,12 @@ class Reclaimer:
         }
         self._claimed_at = {peer: at for peer, at in self._claimed_at.items() if peer in record.leaving}
 
-    def _is_claimable(self, record: ClusterRecord, peer: str, leaving: LeavingMember, now: float) -> bool:
+    def _may_claim_leaving_member(
+        self, record: ClusterMembershipRecord, peer: str, leaving: LeavingMember, now: float
+    ) -> bool:
         is_abandoned = now - self._observed_claims[peer][1] >= limits.LEASE_S
-        return leaving.claimant in ("", self.local_peer) or leaving.claimant not in record.members or is_abandoned
+        return (
+            leaving.takeover_peer in ("", self.local_peer)
+            or leaving.takeover_peer not in record.members
+            or is_abandoned
+        )

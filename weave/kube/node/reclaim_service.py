@@ -14,7 +14,7 @@ from weave.kube.client import KubeClient
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.join import SavedMembership
 from weave.kube.node.membership import (
-    ClusterRecord,
+    ClusterMembershipRecord,
     add_member,
     claim_leaving_member,
     create_record,
@@ -22,13 +22,13 @@ from weave.kube.node.membership import (
 )
 from weave.kube.node.reclaim import (
     ClaimPeerRanges,
-    Idle,
     LocalPeerRemoved,
     Reclaimer,
     RejoinCluster,
     TakeOverPeerRanges,
+    WaitForClusterChange,
 )
-from weave.kube.node.registry import ClusterRecordStore, VersionedRecord
+from weave.kube.node.registry import ClusterRecordStore, VersionedClusterRecord
 from weave.kube.resource import NODES
 from weave.logs import fields
 
@@ -36,7 +36,7 @@ log = logging.getLogger("weave.kube")
 
 
 class ReclaimService:
-    """Reclaims the addresses of deleted nodes, one step per call of `step`."""
+    """Reclaims the addresses of deleted nodes, one step per call of `execute_next_step`."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class ReclaimService:
         self._reclaimer = Reclaimer(saved.peer, saved.record_id)
         self._reported_reachable: frozenset[str] = frozenset()
 
-    async def step(self) -> None:
+    async def execute_next_step(self) -> None:
         """Read the cluster record and execute the next reclaim step."""
         self.made_progress = False
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
@@ -79,14 +79,14 @@ class ReclaimService:
             step = self._reclaimer.next_step(stored.record, nodes, reachable, trio.current_time())
         match step:
             case ClaimPeerRanges(peer, deleted_node):
-                await self._claim(stored, peer, deleted_node)
+                await self._claim_peer_ranges(stored, peer, deleted_node)
             case TakeOverPeerRanges(peer):
                 await self._take_over(peer)
             case RejoinCluster():
                 await self._rejoin(stored, stored.record)
             case LocalPeerRemoved():
                 await self._stop_removed_router()
-            case Idle():
+            case WaitForClusterChange():
                 return
             case _:
                 assert_never(step)
@@ -102,7 +102,7 @@ class ReclaimService:
         self._reported_reachable = reachable
         return reachable
 
-    def _require_same_ipam_seed(self, record: ClusterRecord) -> None:
+    def _require_same_ipam_seed(self, record: ClusterMembershipRecord) -> None:
         if record.seed != self.saved.seed:
             raise EnvironmentFailure(
                 "the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
@@ -110,7 +110,7 @@ class ReclaimService:
                 "ConfigMap"
             )
 
-    async def _claim(self, stored: VersionedRecord, peer: str, deleted_node: str) -> None:
+    async def _claim_peer_ranges(self, stored: VersionedClusterRecord, peer: str, deleted_node: str) -> None:
         assert stored.record is not None
         requested_at = trio.current_time()
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
@@ -123,7 +123,7 @@ class ReclaimService:
 
     async def _is_node_deleted(self, node: str) -> bool:
         """Confirm with the API server that a node is deleted, because the cache may lack a recreated node."""
-        return await self._client.find(NODES.path(name=node)) is None
+        return await self._client.get_or_none(NODES.path(name=node)) is None
 
     async def _take_over(self, peer: str) -> None:
         try:
@@ -141,13 +141,13 @@ class ReclaimService:
                 if await self._registry.write(remove_leaving_member(stored.record, peer), stored.version):
                     return
 
-    async def _restore_record(self, stored: VersionedRecord) -> None:
+    async def _restore_record(self, stored: VersionedClusterRecord) -> None:
         """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
         log.warning("the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved.seed)))
         record = create_record(token_hex(8), self.saved.range, self.saved.seed)
         await self._rejoin(stored, record)
 
-    async def _rejoin(self, stored: VersionedRecord, record: ClusterRecord) -> None:
+    async def _rejoin(self, stored: VersionedClusterRecord, record: ClusterMembershipRecord) -> None:
         self.made_progress = True
         if await self._registry.write(add_member(record, self.saved.peer, self._node), stored.version):
             await trio.to_thread.run_sync(self._save_record_id, record.record_id)

@@ -28,12 +28,12 @@ from weave.kube.node.join import (
     SavedMembership,
     StartRouter,
     Verdict,
-    WriteRecord,
+    WriteClusterRecord,
     decide_join_step,
 )
 from weave.kube.node.nodes import NodeView, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.registry import ClusterRecordStore, VersionedRecord
+from weave.kube.node.registry import ClusterRecordStore, VersionedClusterRecord
 from weave.kube.node.state_file import drop_membership, has_router_state, load_membership, save_membership
 from weave.kube.reflector import ListRequest
 from weave.kube.resource import NODES, as_list, as_mapping, as_text, metadata
@@ -46,7 +46,7 @@ RETRY_S = 1.0
 MODULE_DEADLINE_S = 60.0
 
 
-async def register(options: NodeOptions, client: KubeClient) -> tuple[str, ...]:
+async def register_node(options: NodeOptions, client: KubeClient) -> tuple[str, ...]:
     """Wait until this node can start its router, then return the peers that seed the IPAM ring."""
     return await NodeRegistration(options, client, ClusterRecordStore(client, options.namespace)).run()
 
@@ -81,7 +81,7 @@ class NodeRegistration:
                 return seed
             await trio.sleep(RETRY_S)
 
-    def _decide(self, stored: VersionedRecord, nodes: Mapping[str, NodeView]) -> Verdict:
+    def _decide(self, stored: VersionedClusterRecord, nodes: Mapping[str, NodeView]) -> Verdict:
         me = self._options.node
         return decide_join_step(
             JoinInputs(
@@ -95,21 +95,21 @@ class NodeRegistration:
                 self._is_registered,
                 trio.current_time() - self._started_at,
                 secrets.token_hex(8),
-                self._options.range_error,
+                self._options.pod_range_conflict_error,
             )
         )
 
-    async def _execute(self, verdict: Verdict, stored: VersionedRecord) -> tuple[str, ...]:
+    async def _execute(self, verdict: Verdict, stored: VersionedClusterRecord) -> tuple[str, ...]:
         match verdict:
-            case WriteRecord(record, registers):
+            case WriteClusterRecord(record, registers):
                 if await self._registry.write(record, stored.version):
                     self._is_registered |= registers
             case StartRouter(seed):
                 assert stored.record is not None
-                if self._options.range_error:
+                if self._options.pod_range_conflict_error:
                     log.warning(
                         "the pod range overlaps the service CIDR, so pods may not reach cluster IPs",
-                        extra=fields(reason=self._options.range_error),
+                        extra=fields(reason=self._options.pod_range_conflict_error),
                     )
                 save_membership(
                     self._options.state_dir,

@@ -4,18 +4,18 @@ from dataclasses import dataclass
 
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.kube.client import KubeClient
-from weave.kube.config_map import ConfigMapKey
-from weave.kube.node.membership import ClusterRecord, decode_record, encode_record
+from weave.kube.config_map import SingleKeyConfigMap
+from weave.kube.node.membership import ClusterMembershipRecord, decode_record, encode_record
 
 NAME = "weave-net"
 KEY = "cluster"
 
 
 @dataclass(frozen=True, slots=True)
-class VersionedRecord:
+class VersionedClusterRecord:
     """The cluster's membership record, with its ConfigMap's resource version for the next compare-and-swap."""
 
-    record: ClusterRecord | None
+    record: ClusterMembershipRecord | None
     """None if the ConfigMap contains no record."""
     version: str
     """Empty if the ConfigMap does not exist."""
@@ -25,16 +25,18 @@ class ClusterRecordStore:
     """Reads and writes the cluster's membership record in its ConfigMap."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
-        self._text = ConfigMapKey(client, namespace, NAME, KEY)
+        self._text = SingleKeyConfigMap(client, namespace, NAME, KEY)
 
-    async def read(self) -> VersionedRecord:
+    async def read(self) -> VersionedClusterRecord:
         """Return the cluster's current membership record, with its ConfigMap's resource version."""
         stored = await self._text.read()
         try:
-            return VersionedRecord(decode_record(stored.content) if stored.content else None, stored.resource_version)
+            return VersionedClusterRecord(
+                decode_record(stored.content) if stored.content else None, stored.resource_version
+            )
         except RemoteError as exc:
             raise EnvironmentFailure(f"cannot read the ConfigMap {self._text.name}: {exc}") from exc
 
-    async def write(self, record: ClusterRecord, version: str) -> bool:
+    async def write(self, record: ClusterMembershipRecord, version: str) -> bool:
         """Write the membership record if the ConfigMap still has this resource version; return False on a conflict."""
         return await self._text.write(encode_record(record), version)

@@ -16,7 +16,7 @@ import trio
 from weave.errors import EnvironmentFailure, LocalError
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.config_map import ConfigMapKey
+from weave.kube.config_map import SingleKeyConfigMap
 from weave.kube.loadbalancers import record
 from weave.kube.loadbalancers.requests import status_addresses
 from weave.kube.loadbalancers.statuses import status_patch
@@ -47,7 +47,7 @@ async def uninstall_cluster(options: NodeOptions, client: KubeClient) -> None:
     If a node does not finish in time, still clean up the cluster, and then raise `EnvironmentFailure`.
     """
     nodes_error = await _retry(partial(_require_nodes_uninstalled, options.namespace, client), limits.UNINSTALL_NODES_S)
-    cluster_error = await _retry(partial(_clean_cluster, options, client), limits.UNINSTALL_CLUSTER_S)
+    cluster_error = await _retry(partial(_remove_cluster_resources, options, client), limits.UNINSTALL_CLUSTER_S)
     if cluster_error or nodes_error:
         raise EnvironmentFailure(f"the uninstall is incomplete: {cluster_error or nodes_error}")
     log.info("removed weave from the cluster", extra=fields(purged=options.purge))
@@ -72,7 +72,7 @@ async def _retry(action: Callable[[], Awaitable[None]], deadline_s: float) -> st
 
 async def _require_daemonset_deleted(namespace: str, client: KubeClient) -> None:
     with trio.fail_after(limits.REQUEST_DEADLINE_S):
-        if await client.find(DAEMON_SETS.path(namespace, DAEMON_SET_NAME)) is not None:
+        if await client.get_or_none(DAEMON_SETS.path(namespace, DAEMON_SET_NAME)) is not None:
             raise LocalError(
                 "cannot clean up while weave is still installed; first run: "
                 f"kubectl -n {namespace} delete daemonset {DAEMON_SET_NAME}"
@@ -103,7 +103,7 @@ async def _require_nodes_uninstalled(namespace: str, client: KubeClient) -> None
         )
 
 
-async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:
+async def _remove_cluster_resources(options: NodeOptions, client: KubeClient) -> None:
     await _require_daemonset_deleted(options.namespace, client)
     if options.clears_external_ips:
         await _clear_external_ips(options.namespace, client)
@@ -116,10 +116,10 @@ async def _clean_cluster(options: NodeOptions, client: KubeClient) -> None:
 
 async def _clear_external_ips(namespace: str, client: KubeClient) -> None:
     """Remove weave's external IPs from the status of each service. Keep the IPs of other load balancers."""
-    stored = await ConfigMapKey(client, namespace, record.NAME, record.KEY).read()
+    stored = await SingleKeyConfigMap(client, namespace, record.NAME, record.KEY).read()
     for key, assignment in record.decode_allocations(stored.content).items():
         service_namespace, _, name = key.partition("/")
-        service = await client.find(SERVICES.path(service_namespace, name))
+        service = await client.get_or_none(SERVICES.path(service_namespace, name))
         if service is None or metadata(service).get("uid") != assignment.uid:
             continue
         present = status_addresses(service)

@@ -38,12 +38,12 @@ State = Literal["connecting", "waiting", "retrying", "failed", "connected"]
 
 
 @dataclass(frozen=True, slots=True)
-class TargetView:
+class DialTargetView:
     """The state of the connection attempts to one address, for `weave status targets` and `connections`."""
 
     address: str
     state: State
-    detail: str
+    state_reason: str
     """The reason for the state; may be empty."""
     next_retry: float | None
     """The time of the next dial; None while dialling or connected, or if the address is never retried."""
@@ -57,11 +57,11 @@ class TargetView:
     def describe(self, now: float) -> str:
         """Return the dial status as text: the latest detail, such as an error, and the delay until the next dial."""
         if self.state == "failed" and self.next_retry is None:
-            return f"{self.detail}; not retried until you run `weave connect`"
+            return f"{self.state_reason}; not retried until you run `weave connect`"
         if self.next_retry is None:
-            return self.detail
+            return self.state_reason
         verb = "retry" if self.state == "failed" else "dialled"
-        return f"{self.detail}; {verb} in {max(0.0, self.next_retry - now):.0f} s"
+        return f"{self.state_reason}; {verb} in {max(0.0, self.next_retry - now):.0f} s"
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -109,15 +109,15 @@ class DialAttempt:
         self.failures = 0
         self.reason = None
 
-    def view(self, address: str, *, is_up: bool, is_abandoned: bool, user: bool) -> TargetView:
+    def to_target_view(self, address: str, *, is_up: bool, is_abandoned: bool, user: bool) -> DialTargetView:
         """Return the dial state as a row of the status report."""
         if is_up:
-            return TargetView(address, "connected", "", None, user, self.peer)
+            return DialTargetView(address, "connected", "", None, user, self.peer)
         if self.dialled_at is not None:
             state: State = "retrying" if self.reason else "connecting"
-            return TargetView(address, state, str(self.reason or ""), None, user, self.peer, self.reason)
+            return DialTargetView(address, state, str(self.reason or ""), None, user, self.peer, self.reason)
         if self.reason:
-            return TargetView(
+            return DialTargetView(
                 address,
                 "failed",
                 str(self.reason),
@@ -127,11 +127,11 @@ class DialAttempt:
                 self.reason,
             )
         info = "not dialled yet" if user else "the other end may dial first"
-        return TargetView(address, "waiting", info, self.next_dial_at, user, self.peer)
+        return DialTargetView(address, "waiting", info, self.next_dial_at, user, self.peer)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class UserTarget(DialAttempt):
+class ConfiguredDialTarget(DialAttempt):
     """An address that the user configured; it is retried forever."""
 
     configured_address: str

@@ -47,7 +47,7 @@ MAX_BLOCKED = 1024
 """The maximum number of addresses that `weave forget` blocks; beyond it, the oldest may be dialled again."""
 
 
-class Discovery:
+class PeerDiscovery:
     """The peers known from the topology, and the neighbours selected from them for dialling."""
 
     def __init__(self, local_peer: PeerName, rng: Random, full_mesh_peers: int) -> None:

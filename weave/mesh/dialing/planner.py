@@ -1,8 +1,8 @@
 """Decide which peer addresses to dial, when to dial them, and which connections to close.
 
 Its inputs are the configured targets, the peers and addresses in the topology, and the results of dials. `plan` returns
-what to do now, and `deadline` when to call `plan` again. The planner does not resolve host names; the I/O layer does
-that when it dials.
+what to do now, and `next_plan_at` when to call `plan` again. The planner does not resolve host names; the I/O layer
+does that when it dials.
 
 Invariants: a configured target is dialled forever, unless its peer is connected or it is this peer's own address. The
 maximum backoff is `LONGEST_RETRY_S`, plus `YIELD_S` if the target is dialling this peer. Without discovery, only
@@ -26,9 +26,15 @@ from typing import TYPE_CHECKING
 
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.errors import LocalError
-from weave.mesh.dialing.attempts import UNREACHABLE_AFTER, DialAttempt, DiscoveredTarget, TargetView, UserTarget
+from weave.mesh.dialing.attempts import (
+    UNREACHABLE_AFTER,
+    ConfiguredDialTarget,
+    DialAttempt,
+    DialTargetView,
+    DiscoveredTarget,
+)
 from weave.mesh.dialing.dial_address import host_of, normalize_address, normalize_gossiped_address
-from weave.mesh.dialing.discovery import Discovery
+from weave.mesh.dialing.discovery import PeerDiscovery
 from weave.mesh.dialing.link_table import ConnectedPeers, LinkTable, LiveConnection
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, max_full_mesh_size
 
@@ -113,10 +119,10 @@ class DialPlanner:
     def __init__(self, *, local_peer: PeerName, rng: Random, config: PlannerConfig) -> None:
         self._rng = rng
         self._config = config
-        self._targets: dict[str, UserTarget] = {}
-        self._discovery = Discovery(local_peer, rng, max_full_mesh_size(config.conn_limit, config.full_mesh_peers))
+        self._targets: dict[str, ConfiguredDialTarget] = {}
+        self._discovery = PeerDiscovery(local_peer, rng, max_full_mesh_size(config.conn_limit, config.full_mesh_peers))
         self._links = LinkTable(self._discovery.addresses_of)
-        self._dialling: dict[str, UserTarget | DiscoveredTarget] = {}
+        self._dialling: dict[str, ConfiguredDialTarget | DiscoveredTarget] = {}
         self._surplus = SurplusConnections(rng)
         self._wake = inf
 
@@ -139,7 +145,7 @@ class DialPlanner:
         for key, text in texts.items():
             self._discovery.unblock_address(key)
             self._targets.setdefault(
-                key, UserTarget(configured_address=text, dial_address=key, next_dial_at=now)
+                key, ConfiguredDialTarget(configured_address=text, dial_address=key, next_dial_at=now)
             ).retry_now(now)
         self._replan(now)
 
@@ -243,7 +249,7 @@ class DialPlanner:
         if attempt is not None and key is not None:
             attempt.dial_failed(key, reason, retry, now, self._rng)
 
-    def _finish_dial(self, key: str | None) -> UserTarget | DiscoveredTarget | None:
+    def _finish_dial(self, key: str | None) -> ConfiguredDialTarget | DiscoveredTarget | None:
         """Mark the dial to an address as finished; return its `DialAttempt`, or None if no dial was in progress."""
         attempt = None if key is None else self._dialling.pop(key, None)
         if attempt is not None:
@@ -264,24 +270,28 @@ class DialPlanner:
         self._wake = self._next_event_at(reached, now)
         return DialPlan(dial, close)
 
-    def deadline(self) -> float:
+    def next_plan_at(self) -> float:
         """Return the time to call `plan` next; infinity if nothing is pending."""
         return self._wake
 
-    def targets(self) -> list[TargetView]:
+    def targets(self) -> list[DialTargetView]:
         """Return the state of all configured targets, then of all discovered peers that are not connected."""
         reached = self._links.connected_peers()
-        views: list[TargetView] = []
+        views: list[DialTargetView] = []
         for target in self._targets.values():
             is_up = target.dial_address in reached.addresses or target.peer in reached.peers
             views.append(
-                target.view(target.configured_address, is_up=is_up, is_abandoned=target.is_abandoned, user=True)
+                target.to_target_view(
+                    target.configured_address, is_up=is_up, is_abandoned=target.is_abandoned, user=True
+                )
             )
         for name, candidate in sorted(self._discovery.candidates.items()):
             address = self._display_address(candidate)
             if name not in reached.peers and address is not None:
                 views.append(
-                    candidate.view(address, is_up=False, is_abandoned=not candidate.usable_addresses(), user=False)
+                    candidate.to_target_view(
+                        address, is_up=False, is_abandoned=not candidate.usable_addresses(), user=False
+                    )
                 )
         return views
 
@@ -316,7 +326,7 @@ class DialPlanner:
             chosen.append(key)
         return tuple(chosen)
 
-    def _dialable_targets(self, connected: ConnectedPeers) -> Iterator[UserTarget | DiscoveredTarget]:
+    def _dialable_targets(self, connected: ConnectedPeers) -> Iterator[ConfiguredDialTarget | DiscoveredTarget]:
         """Yield the configured and discovered peers that may be dialled, now or later."""
         for target in self._targets.values():
             is_up = target.dial_address in connected.addresses or target.peer in connected.peers
@@ -400,8 +410,8 @@ def _dial_deadline(attempt: DialAttempt) -> float:
     return inf if attempt.dialled_at is None else attempt.dialled_at + DIAL_LIMIT_S
 
 
-def _dial_sort_key(attempt: UserTarget | DiscoveredTarget) -> tuple[float, int, str]:
+def _dial_sort_key(attempt: ConfiguredDialTarget | DiscoveredTarget) -> tuple[float, int, str]:
     """Return the sort key for dials: earliest due time first. Configured targets win ties with discovered peers."""
-    if isinstance(attempt, UserTarget):
+    if isinstance(attempt, ConfiguredDialTarget):
         return attempt.next_dial_at, -1, attempt.dial_address
     return attempt.next_dial_at, attempt.dial_priority, attempt.name

@@ -18,8 +18,8 @@ from math import inf
 
 from weave.mesh import limits
 from weave.mesh.connections import MeshConnection
-from weave.mesh.gossip.channel import Channel, OwnerSummary, bucket_of
-from weave.mesh.messages import Digest, EntryRequest, Message, SummaryList
+from weave.mesh.gossip.channel import GossipChannel, OwnerSummary, digest_bucket_of
+from weave.mesh.messages import Digest, EntryRequest, Message, OwnerSummaryList
 from weave.names import PeerName
 
 ALL_BUCKETS = (1 << limits.DIGEST_BUCKETS) - 1
@@ -35,16 +35,16 @@ class InitiatedExchange:
     deadline: float
     merge_count_at_start: int
     """The number of merges in the channel when the exchange started."""
-    rounds: int = 1
+    round_count: int = 1
     has_sent_entries: bool = False
     """Whether the other peer lacked entries, so that its root changes after this exchange."""
 
 
 @dataclass(slots=True)
-class ExchangeBackoff:
+class AntiEntropyBackoff:
     """The backoff that applies when anti-entropy exchanges on a connection return no new entries."""
 
-    next_at: float
+    next_exchange_at: float
     delay_s: float
 
 
@@ -52,9 +52,9 @@ class ExchangeBackoff:
 class ChannelReplica:
     """The local replica of a gossip channel, with its merge count and the time of the last merge."""
 
-    channel: Channel
+    channel: GossipChannel
     merge_count: int = 0
-    merged_at: float = -limits.EXCHANGE_BACKOFF_MAX_S
+    last_merged_at: float = -limits.EXCHANGE_BACKOFF_MAX_S
 
 
 class AntiEntropy:
@@ -65,13 +65,13 @@ class AntiEntropy:
         self._channel = replica.channel
         self._initiated: dict[int, InitiatedExchange] = {}
         self._answering: dict[int, float] = {}
-        self._backoffs: dict[int, ExchangeBackoff] = {}
+        self._backoffs: dict[int, AntiEntropyBackoff] = {}
         self._queued_connections: dict[int, MeshConnection] = {}
         """New connections whose first exchange has not started yet."""
         self._deferred_at = inf
         """The time since which exchanges have been deferred because the channel keeps changing."""
 
-    def compare_roots(self, connection: MeshConnection, now: float, *, is_quiet: bool) -> list[Message]:
+    def compare_root_hashes(self, connection: MeshConnection, now: float, *, is_quiet: bool) -> list[Message]:
         """Compare the remote root hash with the local one; return the messages that start an exchange.
 
         `is_quiet` means that no peer joined or left recently. The exchange is deferred while the mesh or the channel is
@@ -81,7 +81,7 @@ class AntiEntropy:
             self._backoffs.pop(connection.connection_id, None)
             self._deferred_at = inf
             return []
-        if not is_quiet or now - self._replica.merged_at < limits.QUIET_BEFORE_EXCHANGE_S:
+        if not is_quiet or now - self._replica.last_merged_at < limits.QUIET_BEFORE_EXCHANGE_S:
             self._deferred_at = min(self._deferred_at, now)
             if now - self._deferred_at < limits.EXCHANGE_DEFERRED_S:
                 return []
@@ -107,19 +107,19 @@ class AntiEntropy:
         """Return whether an exchange that this peer needs is running or queued."""
         return bool(self._initiated or self._queued_connections)
 
-    def drop(self, connection_id: int) -> None:
+    def forget_connection(self, connection_id: int) -> None:
         """Discard the anti-entropy state of a closed connection."""
         for memory in (self._initiated, self._answering, self._backoffs, self._queued_connections):
             memory.pop(connection_id, None)
 
     def on_message(
-        self, connection: MeshConnection, message: Digest | SummaryList | EntryRequest, now: float
+        self, connection: MeshConnection, message: Digest | OwnerSummaryList | EntryRequest, now: float
     ) -> list[Message]:
         """Process a message of an anti-entropy exchange and return the replies."""
         match message:
             case Digest():
                 return self._on_digest(connection, message, now)
-            case SummaryList():
+            case OwnerSummaryList():
                 return self._on_summaries(connection, message, now)
             case EntryRequest():
                 self._on_entry_request(connection, message)
@@ -134,7 +134,7 @@ class AntiEntropy:
             differing |= (local != remote) << number
         return [self._summarise(differing)]
 
-    def _on_summaries(self, connection: MeshConnection, message: SummaryList, now: float) -> list[Message]:
+    def _on_summaries(self, connection: MeshConnection, message: OwnerSummaryList, now: float) -> list[Message]:
         """Queue the entries that the other peer lacks, and request those that this peer lacks."""
         exchange = self._initiated.get(connection.connection_id)
         if exchange is None and not self._admit_request(connection.connection_id, now):
@@ -176,8 +176,10 @@ class AntiEntropy:
         has_received = self._replica.merge_count > exchange.merge_count_at_start
         if root == self._channel.root:
             self._backoffs.pop(connection.connection_id, None)
-        elif not exchange.has_sent_entries and has_received and exchange.rounds < limits.MAX_EXCHANGE_ROUNDS:
-            return [(connection, reply) for reply in self._start_exchange(connection, now, rounds=exchange.rounds + 1)]
+        elif not exchange.has_sent_entries and has_received and exchange.round_count < limits.MAX_EXCHANGE_ROUNDS:
+            return [
+                (connection, reply) for reply in self._start_exchange(connection, now, rounds=exchange.round_count + 1)
+            ]
         elif not has_received:
             self._back_off(connection.connection_id, now)
         return self._start_next_queued_exchange(now)
@@ -192,7 +194,7 @@ class AntiEntropy:
         ):
             return []
         backoff = self._backoffs.get(connection_id)
-        if backoff is not None and now < backoff.next_at:
+        if backoff is not None and now < backoff.next_exchange_at:
             return []
         self._queued_connections.pop(connection_id, None)
         self._initiated[connection_id] = InitiatedExchange(
@@ -202,7 +204,7 @@ class AntiEntropy:
             return [self._summarise(ALL_BUCKETS)]
         return [Digest(self._channel.name, tuple(self._channel.buckets))]
 
-    def _compare_summaries(self, connection: MeshConnection, message: SummaryList) -> tuple[Wants, bool]:
+    def _compare_summaries(self, connection: MeshConnection, message: OwnerSummaryList) -> tuple[Wants, bool]:
         """Compare the local and remote summaries of each peer's gossip entries; queue what the remote peer lacks.
 
         Return the entries to request, and whether the remote peer lacks any entries.
@@ -236,10 +238,10 @@ class AntiEntropy:
         if not buckets:
             return []
         local = self._channel.replicated_owners()
-        return sorted(owner for owner in local if owner not in listed and buckets >> bucket_of(owner) & 1)
+        return sorted(owner for owner in local if owner not in listed and buckets >> digest_bucket_of(owner) & 1)
 
-    def _summarise(self, buckets: int) -> SummaryList:
-        return SummaryList(self._channel.name, buckets, tuple(self._channel.summaries(buckets)))
+    def _summarise(self, buckets: int) -> OwnerSummaryList:
+        return OwnerSummaryList(self._channel.name, buckets, tuple(self._channel.summaries(buckets)))
 
     def _admit_request(self, connection_id: int, now: float) -> bool:
         """Return whether to answer a peer's anti-entropy request; False at the limit of concurrent exchanges."""
@@ -260,7 +262,7 @@ class AntiEntropy:
     def _back_off(self, connection_id: int, now: float) -> None:
         before = self._backoffs.get(connection_id)
         delay = limits.EXCHANGE_BACKOFF_S if before is None else min(2 * before.delay_s, limits.EXCHANGE_BACKOFF_MAX_S)
-        self._backoffs[connection_id] = ExchangeBackoff(now + delay, delay)
+        self._backoffs[connection_id] = AntiEntropyBackoff(now + delay, delay)
 
     def _start_next_queued_exchange(self, now: float) -> list[tuple[MeshConnection, Message]]:
         """Start the next queued anti-entropy exchange. Skip connections that are already in sync."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from weave.errors import LocalError
 from weave.mesh import limits
-from weave.mesh.gossip.channel import Channel, live_keys
+from weave.mesh.gossip.channel import GossipChannel, live_keys
 from weave.mesh.gossip.entries import (
     INCARNATION_SHIFT,
     MIN_VERSION_KEY,
@@ -27,7 +27,7 @@ from weave.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)
-class WriteResult:
+class EntryWriteResult:
     """The result of writing one of this peer's gossip entries: the entries to send, and the keys that were removed."""
 
     entries: Sequence[GossipEntry] = ()
@@ -39,7 +39,7 @@ class WriteResult:
 class EntryWriter:
     """Write the entries of this peer in one channel."""
 
-    def __init__(self, local_peer: PeerName, channel: Channel, signer: Signer, incarnation: int) -> None:
+    def __init__(self, local_peer: PeerName, channel: GossipChannel, signer: Signer, incarnation: int) -> None:
         self._local_peer = local_peer
         self._channel = channel
         self._signer = signer
@@ -47,7 +47,7 @@ class EntryWriter:
         held = channel.entries_of(local_peer)
         self._counter = max(self._first_version, held.max_version if held else 0)
 
-    def write(self, key: bytes, value: bytes | None) -> WriteResult:
+    def write(self, key: bytes, value: bytes | None) -> EntryWriteResult:
         """Set a key, or delete the key if the value is None. An unchanged value is not written.
 
         Raise `LocalError` if other peers would refuse the entry.
@@ -56,7 +56,7 @@ class EntryWriter:
         held = self._channel.entries_of(self._local_peer)
         old = held.entries.get(key) if held else None
         if (old.value if old else None) == value:
-            return WriteResult()
+            return EntryWriteResult()
         self._counter += 1
         written = self._put(key, self._counter, value)
         held = self._channel.entries_of(self._local_peer)
@@ -65,8 +65,8 @@ class EntryWriter:
         if held.tombstone_count > limits.MIN_TOMBSTONES and (
             held.tombstone_count > held.live_entry_count or is_crowded
         ):
-            return self.raise_min_version()
-        return WriteResult([written])
+            return self.purge_tombstones()
+        return EntryWriteResult([written])
 
     def sign_unpublished(self, key: bytes, value: bytes | None) -> GossipEntry:
         """Return a signed entry with a unique version, without publishing the entry."""
@@ -89,14 +89,14 @@ class EntryWriter:
                 f"({held.live_entry_count} entries); remove some entries first"
             )
 
-    def delete_stale_entries(self) -> WriteResult:
+    def delete_stale_entries(self) -> EntryWriteResult:
         """Delete the gossip entries of previous router processes by raising the minimum valid version."""
         held = self._channel.entries_of(self._local_peer)
         if held is not None and held.min_version >= self._first_version:
-            return WriteResult()
-        return self._put_min_version([], self._first_version)
+            return EntryWriteResult()
+        return self._publish_min_version([], self._first_version)
 
-    def raise_min_version(self) -> WriteResult:
+    def purge_tombstones(self) -> EntryWriteResult:
         """Garbage-collect this peer's tombstones in the channel.
 
         Republish this peer's live entries with new versions. Then publish a floor entry, which deletes all of this
@@ -107,7 +107,7 @@ class EntryWriter:
         min_version_version = self._counter + 1
         self._counter += 1 + len(values)
         fresh = [self._put(key, min_version_version + n, value) for n, (key, value) in enumerate(values, start=1)]
-        return self._put_min_version(fresh, min_version_version)
+        return self._publish_min_version(fresh, min_version_version)
 
     def advance_version_past(self, version: int) -> None:
         """Make this peer's next gossip entry get a version higher than `version`."""
@@ -124,7 +124,7 @@ class EntryWriter:
         assert merged.is_new, "local versions only grow"
         return entry
 
-    def _put_min_version(self, fresh: Sequence[GossipEntry], version: int) -> WriteResult:
+    def _publish_min_version(self, fresh: Sequence[GossipEntry], version: int) -> EntryWriteResult:
         """Publish a new minimum valid version, which deletes this peer's older gossip entries."""
         min_version = write_entry(self._channel.name, self._local_peer, MIN_VERSION_KEY, version, b"", self._signer)
-        return WriteResult([*fresh, min_version], self._channel.put(min_version).dropped_keys)
+        return EntryWriteResult([*fresh, min_version], self._channel.put(min_version).dropped_keys)

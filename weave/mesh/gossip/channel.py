@@ -70,12 +70,12 @@ _BAD_MIN_VERSION = MergeResult(False, rejection_reason="malformed floor")
 _CONFLICT = "two contents of one version"
 
 
-def bucket_of(owner: PeerName) -> int:
+def digest_bucket_of(owner: PeerName) -> int:
     """Return the anti-entropy hash bucket of a peer, chosen by the evenly distributed last byte of the peer name."""
     return int(owner[-2:], 16) % limits.DIGEST_BUCKETS
 
 
-class Channel:
+class GossipChannel:
     """The local replica of one gossip channel."""
 
     def __init__(self, name: str, *, durable: bool = False) -> None:
@@ -116,7 +116,7 @@ class Channel:
         """Return the gossip entries that a peer published, or None."""
         return self.owners.get(owner)
 
-    def is_new(self, entry: GossipEntry) -> bool:
+    def is_newer_than_replica(self, entry: GossipEntry) -> bool:
         """Return whether an entry is newer than the replica's copy. Only new entries need a signature check."""
         held = self.owners.get(entry.owner)
         if held is None:
@@ -146,7 +146,7 @@ class Channel:
             return MergeResult(True, rejection_reason=refused)
         return MergeResult(True, (ChannelChange(entry.owner, entry.key, entry.value),), rejection_reason=refused)
 
-    def forget(self, owner: PeerName) -> tuple[ChannelChange, ...]:
+    def forget_peer(self, owner: PeerName) -> tuple[ChannelChange, ...]:
         """Remove all entries of a peer; return the deletions, so that listeners can be notified."""
         held = self.owners.pop(owner, None)
         if held is None:
@@ -163,7 +163,7 @@ class Channel:
         """Return a summary of each reachable peer's entries in the selected hash buckets, sorted by peer."""
         rows = []
         for owner in self.replicated_owners():
-            if buckets >> bucket_of(owner) & 1:
+            if buckets >> digest_bucket_of(owner) & 1:
                 held = self.owners[owner]
                 if held.entries:
                     rows.append(OwnerSummary(owner, held.max_version, held.hash))
@@ -230,7 +230,7 @@ class Channel:
 
     def _xor_digest(self, owner: PeerName, digest: int) -> None:
         self.root ^= digest
-        self.buckets[bucket_of(owner)] ^= digest
+        self.buckets[digest_bucket_of(owner)] ^= digest
 
 
 def live_keys(owner_entries: OwnerEntries) -> list[bytes]:

@@ -12,7 +12,7 @@ entries only beyond `MAX_DEPARTED`.
 from collections.abc import Collection, Iterable, Mapping
 
 from weave.mesh import limits
-from weave.mesh.gossip.channel import Channel
+from weave.mesh.gossip.channel import GossipChannel
 from weave.mesh.gossip.entries import MIN_VERSION_KEY
 from weave.mesh.peers import RetentionRule
 from weave.names import PeerName
@@ -24,7 +24,7 @@ COLLECTS_DEPARTED = "collects"
 class DepartedPeers:
     """Finds the departed peers, and decides when to delete their entries."""
 
-    def __init__(self, channels: Collection[Channel], rules: Mapping[str, RetentionRule]) -> None:
+    def __init__(self, channels: Collection[GossipChannel], rules: Mapping[str, RetentionRule]) -> None:
         """`channels` are the durable channels; `rules` has the retention rules by channel name."""
         self._channels = channels
         self._rules = rules
@@ -35,7 +35,7 @@ class DepartedPeers:
         """Return the departed peers whose entries are still stored."""
         return frozenset(self._delete_at)
 
-    def unmark(self, names: Iterable[PeerName]) -> None:
+    def unmark_departed(self, names: Iterable[PeerName]) -> None:
         """Stop treating these peers as departed until the next `update`, because their entries have changed."""
         for name in names:
             self._delete_at.pop(name, None)
@@ -45,13 +45,13 @@ class DepartedPeers:
 
         The entries of known departed peers are not read again, because other entries have replaced them.
         """
-        self.unmark(present)
+        self.unmark_departed(present)
         owners = {channel: channel.owners.keys() - self._delete_at.keys() for channel in self._channels}
         absent = set[PeerName]().union(*owners.values()).difference(present)
         if not absent and not self._delete_at:
             return
         needed = set[PeerName]().union(*(self._retained_owners(channel, owners[channel]) for channel in self._channels))
-        self.unmark(needed)
+        self.unmark_departed(needed)
         for name in sorted(absent - needed):
             self._delete_at[name] = now + (limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S)
 
@@ -73,7 +73,7 @@ class DepartedPeers:
             del self._delete_at[name]
         return due
 
-    def _retained_owners(self, channel: Channel, owners: Collection[PeerName]) -> set[PeerName]:
+    def _retained_owners(self, channel: GossipChannel, owners: Collection[PeerName]) -> set[PeerName]:
         """Return the peers that a channel's retention rule needs, given the entries of `owners`."""
         entries = [
             (owner, entry.key, entry.value)

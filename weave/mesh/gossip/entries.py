@@ -3,8 +3,8 @@
 An entry is never changed, only replaced by one with a higher version. A version has the owner's incarnation (restart
 count) in the upper bits and a counter in the lower 32 bits, so entries written after a restart replace older ones.
 A value of None is a tombstone. The entry under `MIN_VERSION_KEY` is the owner's floor: it deletes the owner's other
-entries in the channel, up to and including the floor's version. `Signer` and `Verifier` keep cryptography out of this
-module.
+entries in the channel, up to and including the floor's version. `Signer` and `SignatureVerifier` keep cryptography out
+of this module.
 """
 
 from dataclasses import dataclass, field
@@ -29,7 +29,7 @@ class Signer(Protocol):
         ...
 
 
-class Verifier(Protocol):
+class SignatureVerifier(Protocol):
     """Checks the identities and signatures of other peers."""
 
     def verify(self, identity: bytes, signature: bytes, data: bytes) -> bool:
@@ -84,7 +84,7 @@ def supersedes(new: GossipEntry, stored: GossipEntry) -> bool:
     return _tie_break_key(new) > _tie_break_key(stored)
 
 
-def signed_bytes(channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None) -> bytes:
+def entry_bytes_to_sign(channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None) -> bytes:
     """Return the bytes that the owner signs: the whole entry and the name of its channel."""
     return wire.pack([_CONTEXT, channel, peer_name_to_bytes(owner), key, version, value])
 
@@ -93,7 +93,9 @@ def write_entry(
     channel: str, owner: PeerName, key: bytes, version: int, value: bytes | None, signer: Signer
 ) -> GossipEntry:
     """Return a new signed entry of this peer."""
-    return GossipEntry(owner, key, version, value, signer.sign(signed_bytes(channel, owner, key, version, value)))
+    return GossipEntry(
+        owner, key, version, value, signer.sign(entry_bytes_to_sign(channel, owner, key, version, value))
+    )
 
 
 def _tie_break_key(entry: GossipEntry) -> tuple[bool, bytes]:

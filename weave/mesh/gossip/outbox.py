@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from weave.mesh import limits
 from weave.mesh.gossip.entries import MIN_VERSION_KEY, GossipEntry
-from weave.mesh.messages import Delta, EntryGroup
+from weave.mesh.messages import GossipDelta, OwnerEntryGroup
 from weave.names import PeerName
 
 IdentityOf = Callable[[PeerName], bytes | None]
@@ -38,19 +38,21 @@ class Outbox:
         """Mark the end of an anti-entropy reply. The last message of the reply then carries the local root hash."""
         self._answering.add(channel)
 
-    def drain(self, root_hash_of: Callable[[str], int], identity_of: IdentityOf, max_messages: int) -> list[Delta]:
+    def drain(
+        self, root_hash_of: Callable[[str], int], identity_of: IdentityOf, max_messages: int
+    ) -> list[GossipDelta]:
         """Dequeue gossip entries, and return them in at most `max_messages` delta messages."""
-        deltas: list[Delta] = []
+        deltas: list[GossipDelta] = []
         for channel in sorted(self._queued_entries.keys() | self._answering):
             waiting = self._queued_entries.pop(channel, {})
             chunks = _split_into_chunks(_sort_entries(waiting.values()))
             room = max_messages - len(deltas)
             for chunk in chunks[room:]:
                 self.add(channel, chunk)
-            deltas += [Delta(channel, _group_by_owner(chunk, identity_of)) for chunk in chunks[:room]]
+            deltas += [GossipDelta(channel, _group_by_owner(chunk, identity_of)) for chunk in chunks[:room]]
             if channel in self._answering and len(chunks) < room:
                 self._answering.discard(channel)
-                deltas.append(Delta(channel, (), root_hash_of(channel)))
+                deltas.append(GossipDelta(channel, (), root_hash_of(channel)))
         return deltas
 
 
@@ -75,7 +77,7 @@ def _split_into_chunks(entries: list[GossipEntry]) -> list[list[GossipEntry]]:
     return chunks
 
 
-def _group_by_owner(entries: list[GossipEntry], identity_of: IdentityOf) -> tuple[EntryGroup, ...]:
+def _group_by_owner(entries: list[GossipEntry], identity_of: IdentityOf) -> tuple[OwnerEntryGroup, ...]:
     """Group sorted gossip entries by the peer that wrote them. Skip peers that have since left the mesh."""
     by_owner: dict[PeerName, list[GossipEntry]] = {}
     for entry in entries:
@@ -84,5 +86,5 @@ def _group_by_owner(entries: list[GossipEntry], identity_of: IdentityOf) -> tupl
     for owner, owned in by_owner.items():
         identity = identity_of(owner)
         if identity is not None:
-            groups.append(EntryGroup(owner, identity, tuple(owned)))
+            groups.append(OwnerEntryGroup(owner, identity, tuple(owned)))
     return tuple(groups)

@@ -41,7 +41,7 @@ class LocalVersionTracker:
         """Return this process's first gossip version; lower versions belong to this peer's previous processes."""
         return self.incarnation << INCARNATION_SHIFT
 
-    def is_foreign(self, version: int) -> bool:
+    def is_foreign_version(self, version: int) -> bool:
         """Return whether a received version is higher than any that this peer's previous processes could have used."""
         return version > self.first_version
 
@@ -59,7 +59,7 @@ class LocalVersionTracker:
         Repeated bumps back off exponentially, to limit the traffic between two clones.
         """
         self.bump_due = inf
-        if not self.is_foreign(self._highest):
+        if not self.is_foreign_version(self._highest):
             return False
         self.incarnation = (self._highest >> INCARNATION_SHIFT) + INCARNATION_BUMP
         self._has_bumped = True

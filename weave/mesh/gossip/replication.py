@@ -15,11 +15,18 @@ from weave.mesh import limits
 from weave.mesh.connections import MeshConnection
 from weave.mesh.gossip import rows
 from weave.mesh.gossip.anti_entropy import AntiEntropy, ChannelReplica
-from weave.mesh.gossip.author import EntryWriter, WriteResult
-from weave.mesh.gossip.channel import Channel, live_keys
-from weave.mesh.gossip.entries import MIN_VERSION_KEY, ChannelChange, GossipEntry, Signer, Verifier, signed_bytes
+from weave.mesh.gossip.author import EntryWriter, EntryWriteResult
+from weave.mesh.gossip.channel import GossipChannel, live_keys
+from weave.mesh.gossip.entries import (
+    MIN_VERSION_KEY,
+    ChannelChange,
+    GossipEntry,
+    SignatureVerifier,
+    Signer,
+    entry_bytes_to_sign,
+)
 from weave.mesh.gossip.own_versions import LocalVersionTracker
-from weave.mesh.messages import Delta, EntryGroup, Message
+from weave.mesh.messages import GossipDelta, Message, OwnerEntryGroup
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.views import ChannelView
@@ -44,7 +51,7 @@ class PinnedPeerKeys:
     identity with that name are refused as long as the pin exists.
     """
 
-    def __init__(self, verifier: Verifier) -> None:
+    def __init__(self, verifier: SignatureVerifier) -> None:
         self._verifier = verifier
         self._pinned: dict[PeerName, bytes] = {}
 
@@ -84,20 +91,20 @@ class PinnedPeerKeys:
 
 
 @dataclass(slots=True)
-class ReceiveResult:
+class GossipReceiveResult:
     """The result of merging received gossip entries: changes for the listeners, and rows for the state file."""
 
     changes: list[ChannelChange] = field(default_factory=list)
     rows: list[Change] = field(default_factory=list)
     has_new_entries: bool = False
-    foreign_entries: list[GossipEntry] = field(default_factory=list)
+    unknown_self_originated_entries: list[GossipEntry] = field(default_factory=list)
     """Entries under the local key that are newer than the state file and that this process did not write."""
     is_from_clone: bool = False
     """Whether only a clone of this peer can have written the foreign entries."""
 
 
 @dataclass(slots=True)
-class RemovalResult:
+class EntryRemovalResult:
     """The result of removing a peer's gossip entries: changes for the listeners by channel, and state file rows."""
 
     changes: dict[str, tuple[ChannelChange, ...]] = field(default_factory=dict)
@@ -108,7 +115,12 @@ class Gossip:
     """All gossip channels of this peer."""
 
     def __init__(
-        self, local_peer: LocalPeer, signer: Signer, verifier: Verifier, config: MeshConfig, restored: rows.Tables
+        self,
+        local_peer: LocalPeer,
+        signer: Signer,
+        verifier: SignatureVerifier,
+        config: MeshConfig,
+        restored: rows.Tables,
     ) -> None:
         self.refused: Counter[str] = Counter()
         self.identities = PinnedPeerKeys(verifier)
@@ -124,14 +136,14 @@ class Gossip:
         """The digests of garbage-collected entries that older routers still offer, the oldest first."""
         self.identities.pin(local_peer.name, local_peer.identity)
         for name in sorted({topology.CHANNEL, *config.channels}):
-            replica = ChannelReplica(Channel(name, durable=name in config.durable_channels))
+            replica = ChannelReplica(GossipChannel(name, durable=name in config.durable_channels))
             self.replicas[name] = replica
             self.anti_entropy[name] = AntiEntropy(replica)
         self._restore(restored)
         for name, replica in self.replicas.items():
             self.authors[name] = EntryWriter(local_peer.name, replica.channel, signer, local_peer.incarnation)
 
-    def channel(self, name: str) -> Channel:
+    def channel(self, name: str) -> GossipChannel:
         """Return a channel; raise `LocalError` if there is none of this name."""
         replica = self.replicas.get(name)
         if replica is None:
@@ -171,7 +183,7 @@ class Gossip:
         for name, author in self.authors.items():
             author.bump_incarnation(self.own_versions.first_version)
             if not self.replicas[name].channel.durable:
-                self._queue_own_entries(name, author.raise_min_version(), next_hops, now)
+                self._queue_own_entries(name, author.purge_tombstones(), next_hops, now)
         return True
 
     def withdraw(self, next_hops: NextHops, now: float) -> None:
@@ -184,9 +196,9 @@ class Gossip:
                 if (name, key) != (topology.CHANNEL, topology.LINKS_KEY):
                     self._queue_own_entries(name, self.authors[name].write(key, None), next_hops, now)
 
-    def receive(self, connection_id: int, delta: Delta, next_hops: NextHops, now: float) -> ReceiveResult:
+    def receive(self, connection_id: int, delta: GossipDelta, next_hops: NextHops, now: float) -> GossipReceiveResult:
         """Merge received gossip entries, and queue the new entries for forwarding."""
-        received = ReceiveResult()
+        received = GossipReceiveResult()
         self._count_rejection(MALFORMED_ENTRY, delta.malformed_count)
         replica = self.replicas.get(delta.channel)
         if replica is None:
@@ -195,10 +207,12 @@ class Gossip:
         for group in delta.groups:
             self._receive_entry_group(replica, connection_id, group, received, next_hops, now)
         if received.has_new_entries:
-            replica.merged_at = now
+            replica.last_merged_at = now
         return received
 
-    def compare_roots(self, connection: MeshConnection, is_first: bool, is_quiet: bool, now: float) -> list[Message]:
+    def compare_root_hashes(
+        self, connection: MeshConnection, is_first: bool, is_quiet: bool, now: float
+    ) -> list[Message]:
         """Compare a heartbeat's root hashes with the local hashes; return the messages that start anti-entropy.
 
         `is_first` marks the first heartbeat on the connection. `is_quiet` means that no peer joined or left recently.
@@ -208,37 +222,37 @@ class Gossip:
             if is_first:
                 messages += anti_entropy.start_first_exchange(connection, now)
             else:
-                messages += anti_entropy.compare_roots(connection, now, is_quiet=is_quiet)
+                messages += anti_entropy.compare_root_hashes(connection, now, is_quiet=is_quiet)
         return messages
 
     def drop_connection(self, connection_id: int) -> None:
         """Discard the anti-entropy exchanges of a closed connection."""
         for anti_entropy in self.anti_entropy.values():
-            anti_entropy.drop(connection_id)
+            anti_entropy.forget_connection(connection_id)
 
-    def channels(self) -> list[tuple[str, Channel]]:
+    def channels(self) -> list[tuple[str, GossipChannel]]:
         """Return all channels with their names, sorted."""
         return [(name, replica.channel) for name, replica in self.replicas.items()]
 
-    def views(self, sent_bytes: Counter[str]) -> list[ChannelView]:
+    def channel_counters(self, sent_bytes: Counter[str]) -> list[ChannelView]:
         """Return the counters of all channels."""
         return [
             ChannelView(
                 channel=name,
-                owners=len(replica.channel.owners),
-                entries=replica.channel.entry_count,
-                merges=replica.merge_count,
+                owner_count=len(replica.channel.owners),
+                entry_count=replica.channel.entry_count,
+                merged_entry_count=replica.merge_count,
                 sent_bytes=sent_bytes[name],
                 root_hash=f"{replica.channel.root:016x}",
             )
             for name, replica in self.replicas.items()
         ]
 
-    def forget(self, owner: PeerName) -> RemovalResult:
+    def remove_ephemeral_entries(self, owner: PeerName) -> EntryRemovalResult:
         """Remove a peer's entries from all channels that are not persisted."""
         return self._remove_owner(owner, durable=False)
 
-    def collect_departed(self, owner: PeerName, *, is_offered_again: bool) -> RemovalResult:
+    def purge_departed_peer(self, owner: PeerName, *, is_offered_again: bool) -> EntryRemovalResult:
         """Remove a departed peer's entries from the durable channels.
 
         If an older router will offer the entries again (`is_offered_again`), ignore them from now on.
@@ -255,9 +269,9 @@ class Gossip:
         """Stop ignoring garbage-collected entries, because no older router offers them any more."""
         self._collected.clear()
 
-    def _remove_owner(self, owner: PeerName, *, durable: bool) -> RemovalResult:
+    def _remove_owner(self, owner: PeerName, *, durable: bool) -> EntryRemovalResult:
         """Remove a peer's entries from one kind of channel. Unpin its identity if it has no other entries."""
-        removed = RemovalResult()
+        removed = EntryRemovalResult()
         has_other_entries = False
         for name, channel in self.channels():
             held = channel.entries_of(owner)
@@ -268,7 +282,7 @@ class Gossip:
                 continue
             if durable:
                 removed.rows += [rows.delete_entry_row(name, owner, key) for key in sorted(held.entries)]
-            if changes := channel.forget(owner):
+            if changes := channel.forget_peer(owner):
                 removed.changes[name] = changes
         if not has_other_entries:
             self.identities.forget(owner)
@@ -282,7 +296,7 @@ class Gossip:
         for replica in self.replicas.values():
             replica.channel.set_replicated_owners(reachable, departed)
 
-    def retired_peers(self) -> set[PeerName]:
+    def withdrawn_peers(self) -> set[PeerName]:
         """Return the peers that have withdrawn their description, as `weave reset` does."""
         return {
             owner
@@ -290,7 +304,7 @@ class Gossip:
             if topology.PEER_KEY in held.entries and held.entries[topology.PEER_KEY].value is None
         }
 
-    def expirable_peers(self) -> set[PeerName]:
+    def peers_with_expirable_state(self) -> set[PeerName]:
         """Return the peers about which this peer keeps state that can expire.
 
         Entries in channels that are not persisted can expire. A peer's pinned public key can expire too, unless the
@@ -316,13 +330,13 @@ class Gossip:
         self,
         replica: ChannelReplica,
         connection_id: int,
-        group: EntryGroup,
-        received: ReceiveResult,
+        group: OwnerEntryGroup,
+        received: GossipReceiveResult,
         next_hops: NextHops,
         now: float,
     ) -> None:
         channel = replica.channel
-        fresh = [entry for entry in group.entries if channel.is_new(entry)]
+        fresh = [entry for entry in group.entries if channel.is_newer_than_replica(entry)]
         if self._collected and not channel.is_reachable(group.owner):
             fresh = [entry for entry in fresh if entry.digest not in self._collected]
         if not fresh:
@@ -345,7 +359,7 @@ class Gossip:
                 connection.outbox.add(channel.name, merged)
 
     def _handle_foreign_entries(
-        self, replica: ChannelReplica, fresh: list[GossipEntry], received: ReceiveResult, now: float
+        self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult, now: float
     ) -> list[GossipEntry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
 
@@ -355,13 +369,15 @@ class Gossip:
         top = max(entry.version for entry in fresh)
         if replica.channel.durable:
             self.authors[replica.channel.name].advance_version_past(top)
-        if own.is_foreign(top):
-            received.foreign_entries += fresh
+        if own.is_foreign_version(top):
+            received.unknown_self_originated_entries += fresh
             received.is_from_clone |= own.record_foreign_version(top, now)
         received.has_new_entries = True
         return fresh if replica.channel.durable else []
 
-    def _merge(self, replica: ChannelReplica, fresh: list[GossipEntry], received: ReceiveResult) -> list[GossipEntry]:
+    def _merge(
+        self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult
+    ) -> list[GossipEntry]:
         channel = replica.channel
         if len(fresh) > 1:
             fresh.sort(key=lambda entry: (entry.key == MIN_VERSION_KEY, entry.version))
@@ -378,13 +394,13 @@ class Gossip:
                 received.rows.extend(self._entries_to_rows(channel.name, entry.owner, [entry], merged.dropped_keys))
         return kept
 
-    def _queue_own_entries(self, name: str, written: WriteResult, next_hops: NextHops, now: float) -> list[Change]:
+    def _queue_own_entries(self, name: str, written: EntryWriteResult, next_hops: NextHops, now: float) -> list[Change]:
         """Queue this peer's newly written gossip entries for its neighbours; return the database rows to store."""
         if not written.entries:
             return []
         replica = self.replicas[name]
         replica.merge_count += len(written.entries)
-        replica.merged_at = now
+        replica.last_merged_at = now
         for connection in next_hops(self._local_peer, None, now):
             connection.outbox.add(name, written.entries)
         return (
@@ -404,8 +420,8 @@ class Gossip:
         changes.extend(rows.entry_row(name, entry) for entry in entries)
         return changes
 
-    def _verify(self, channel: str, group: EntryGroup, entry: GossipEntry) -> bool:
-        data = signed_bytes(channel, entry.owner, entry.key, entry.version, entry.value)
+    def _verify(self, channel: str, group: OwnerEntryGroup, entry: GossipEntry) -> bool:
+        data = entry_bytes_to_sign(channel, entry.owner, entry.key, entry.version, entry.value)
         if self._verifier.verify(group.identity, entry.signature, data):
             return True
         self._count_rejection(BAD_SIGNATURE)

@@ -12,7 +12,7 @@ from weave.mesh import limits
 from weave.mesh.connections import MeshConnection
 from weave.mesh.effects import Effect, SendOnConnection
 from weave.mesh.gossip.replication import Gossip
-from weave.mesh.messages import Delta, Message, Unicast, size_of
+from weave.mesh.messages import GossipDelta, Message, Unicast, size_of
 
 
 class GossipSender:
@@ -58,7 +58,7 @@ class GossipSender:
             self._connections_to_flush[connection.connection_id] = connection
         self.flush_due = min(self.flush_due, now + limits.FLUSH_DELAY_S)
 
-    def drop(self, connection: MeshConnection) -> None:
+    def forget_connection(self, connection: MeshConnection) -> None:
         """Discard the send state of a closed connection."""
         self._connections_to_flush.pop(connection.connection_id, None)
 
@@ -89,5 +89,5 @@ class GossipSender:
             self.send(connection, delta)
         return bool(connection.outbox)
 
-    def _count_sent_bytes(self, delta: Delta) -> None:
+    def _count_sent_bytes(self, delta: GossipDelta) -> None:
         self.sent_bytes[delta.channel] += size_of(delta)

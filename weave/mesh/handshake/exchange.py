@@ -22,7 +22,7 @@ from enum import Enum, IntEnum
 from weave.errors import LocalError, RemoteError
 from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.hello import MAX_HELLO_BYTES, Hello
-from weave.mesh.handshake.preamble import PREAMBLE_BYTES, Preamble, check_prefix
+from weave.mesh.handshake.preamble import PREAMBLE_BYTES, Preamble, check_preamble_prefix
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, HandshakeRefused, Refusal, RefusalReason, sanitize_text
 from weave.mesh.identity import Identity
 from weave.noise.cipher_state import CipherState
@@ -54,7 +54,7 @@ _MAX_BODY_BYTES = {
 """The size limit of each record kind, checked before the body is buffered. A handshake takes at most 5 KiB."""
 
 
-class _Step(Enum):
+class _HandshakeStep(Enum):
     """The handshake state: the message that is expected next."""
 
     PREAMBLE = "preamble"
@@ -117,7 +117,7 @@ class Handshake:
         self._remote: Hello | None = None
         self._protocol = 0
         self._preamble_sent = False
-        self._step = _Step.PREAMBLE
+        self._step = _HandshakeStep.PREAMBLE
         self._buffer = bytearray()
         self._outbox = bytearray()
 
@@ -130,16 +130,19 @@ class Handshake:
 
     def receive(self, data: bytes) -> bytes:
         """Process received bytes and return those to send; raise `HandshakeRefused` if either end refuses."""
-        if self._step is _Step.OVER:
+        if self._step is _HandshakeStep.OVER:
             raise LocalError("cannot process more handshake data: the handshake has already ended")
         self._buffer += data
         try:
-            if self._step is _Step.PREAMBLE:
+            if self._step is _HandshakeStep.PREAMBLE:
                 self._receive_preamble()
-            while self._step not in (_Step.PREAMBLE, _Step.OVER) and (record := self._take_record()) is not None:
+            while (
+                self._step not in (_HandshakeStep.PREAMBLE, _HandshakeStep.OVER)
+                and (record := self._take_record()) is not None
+            ):
                 self._receive_record(*record)
         except HandshakeRefused:
-            self._step = _Step.OVER
+            self._step = _HandshakeStep.OVER
             raise
         return self._take_outbox()
 
@@ -149,7 +152,7 @@ class Handshake:
         The caller must send the exception's `reply` to the peer, and then raise the exception.
         """
         assert self.established is None, "an established connection is closed, not refused"
-        self._step = _Step.OVER
+        self._step = _HandshakeStep.OVER
         body = encode_refusal(reason, detail)
         if self._ciphers:
             self._send(_RecordType.VERDICT, self._ciphers[0].encrypt(body))
@@ -161,7 +164,7 @@ class Handshake:
 
     def _receive_preamble(self) -> None:
         try:
-            check_prefix(self._buffer, self._preamble)
+            check_preamble_prefix(self._buffer, self._preamble)
             if len(self._buffer) < PREAMBLE_BYTES:
                 return
             remote = Preamble.parse(bytes(self._buffer[:PREAMBLE_BYTES]))
@@ -174,7 +177,7 @@ class Handshake:
         self._remote_preamble = remote
         if not self._initiator:
             self._noise = self._start_noise(remote)
-        self._step = _Step.MESSAGE_2 if self._initiator else _Step.MESSAGE_1
+        self._step = _HandshakeStep.MESSAGE_2 if self._initiator else _HandshakeStep.MESSAGE_1
 
     def _start_noise(self, initiators: Preamble) -> HandshakeState:
         return HandshakeState(
@@ -223,7 +226,7 @@ class Handshake:
         noise = self._noise_state()
         noise.read_message(body)
         self._send(_RecordType.NOISE, noise.write_message(self._encode_hello()))
-        self._step = _Step.MESSAGE_3
+        self._step = _HandshakeStep.MESSAGE_3
 
     def _on_noise_message_2(self, body: bytes) -> None:
         noise = self._noise_state()
@@ -233,14 +236,14 @@ class Handshake:
         self._send(_RecordType.NOISE, noise.write_message(self._encode_hello()))
         self._ciphers = noise.split()
         self._send_verdict(self._remote)
-        self._step = _Step.VERDICT
+        self._step = _HandshakeStep.VERDICT
 
     def _on_noise_message_3(self, body: bytes) -> None:
         noise = self._noise_state()
         payload = noise.read_message(body)
         self._ciphers = noise.split()
         self._remote = self._decode_hello(payload)
-        self._step = _Step.VERDICT
+        self._step = _HandshakeStep.VERDICT
 
     def _on_verdict(self, body: bytes) -> None:
         assert self._ciphers is not None
@@ -251,7 +254,7 @@ class Handshake:
             raise self._refusal_to_error(verdict)
         if not self._initiator:
             self._send_verdict(self._remote)
-        self._step = _Step.OVER
+        self._step = _HandshakeStep.OVER
         leftover = bytes(self._buffer)
         self._buffer.clear()
         noise = self._noise_state()
@@ -275,7 +278,7 @@ class Handshake:
             raise self.refuse(RefusalReason.MALFORMED, str(exc)) from exc
         if hello.identity.static_key != self._noise_state().remote_static:
             raise self.refuse(RefusalReason.IDENTITY_MISMATCH)
-        if (hello.protocol_min, hello.protocol_max) != self._remote_preamble.versions:
+        if (hello.protocol_min, hello.protocol_max) != self._remote_preamble.protocol_version_range:
             raise self.refuse(
                 RefusalReason.MALFORMED, "the peer's hello and preamble announce different protocol versions"
             )
@@ -301,7 +304,7 @@ class Handshake:
 
     def _refusal_to_error(self, body: bytes) -> HandshakeRefused:
         """Convert a received refusal to a local `HandshakeRefused`; no reply is needed."""
-        self._step = _Step.OVER
+        self._step = _HandshakeStep.OVER
         reason, detail = decode_refusal(body)
         return HandshakeRefused(
             reason, f"reported by the other end: {detail}" if detail else "reported by the other end"
@@ -325,11 +328,11 @@ class Handshake:
         return taken
 
 
-_HANDLERS: dict[tuple[_Step, _RecordType], Callable[[Handshake, bytes], None]] = {
-    (_Step.MESSAGE_1, _RecordType.NOISE): Handshake._on_noise_message_1,
-    (_Step.MESSAGE_2, _RecordType.NOISE): Handshake._on_noise_message_2,
-    (_Step.MESSAGE_3, _RecordType.NOISE): Handshake._on_noise_message_3,
-    (_Step.VERDICT, _RecordType.VERDICT): Handshake._on_verdict,
+_HANDLERS: dict[tuple[_HandshakeStep, _RecordType], Callable[[Handshake, bytes], None]] = {
+    (_HandshakeStep.MESSAGE_1, _RecordType.NOISE): Handshake._on_noise_message_1,
+    (_HandshakeStep.MESSAGE_2, _RecordType.NOISE): Handshake._on_noise_message_2,
+    (_HandshakeStep.MESSAGE_3, _RecordType.NOISE): Handshake._on_noise_message_3,
+    (_HandshakeStep.VERDICT, _RecordType.VERDICT): Handshake._on_verdict,
 }
 
 

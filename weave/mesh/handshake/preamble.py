@@ -52,7 +52,7 @@ class Preamble:
         return cls(low, high, bool(flags & _ACCEPTS_PASSWORD), bool(flags & _ACCEPTS_OPEN), bytes(raw[:PREAMBLE_BYTES]))
 
     @property
-    def versions(self) -> tuple[int, int]:
+    def protocol_version_range(self) -> tuple[int, int]:
         """Return the lowest and the highest protocol version."""
         return self.protocol_min, self.protocol_max
 
@@ -61,7 +61,7 @@ class Preamble:
 
         Raise `HandshakeRefused`, with no reply to the peer, if no version is common or only one end has a password.
         """
-        version = highest_common_version(self.versions, other.versions)
+        version = highest_common_version(self.protocol_version_range, other.protocol_version_range)
         if (self.accepts_password and other.accepts_password) or (
             self.accepts_no_password and other.accepts_no_password
         ):
@@ -74,13 +74,13 @@ class Preamble:
         )
 
 
-def check_prefix(received: bytes | bytearray, local: Preamble) -> None:
+def check_preamble_prefix(received: bytes | bytearray, local: Preamble) -> None:
     """Raise `HandshakeRefused` as soon as the received bytes cannot be a compatible preamble. No reply is sent."""
     if bytes(received[: len(MAGIC)]) != MAGIC[: len(received)]:
         raise HandshakeRefused(RefusalReason.NOT_WEAVE, f"received {bytes(received[:_SHOWN_BYTES])!r}")
     if len(received) >= VERSIONS_END:
         low, high = received[len(MAGIC) : VERSIONS_END]
-        highest_common_version(local.versions, (low, high))
+        highest_common_version(local.protocol_version_range, (low, high))
 
 
 def highest_common_version(local: tuple[int, int], remote: tuple[int, int]) -> int:

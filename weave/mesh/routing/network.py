@@ -15,7 +15,7 @@ from weave.mesh.dialing.dial_address import host_of
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.routing import topology
 from weave.mesh.routing.routes import EMPTY, Graph, LruCache
-from weave.mesh.routing.topology import NO_LINKS, LinkRecord, LinksRecord, PeerRecord, Topology
+from weave.mesh.routing.topology import NO_LINKS, LinkRecord, PeerLinksRecord, PeerRecord, Topology
 from weave.mesh.views import BroadcastRoute, LinkView, PeerView, UnicastRoute
 from weave.names import PeerName
 
@@ -32,7 +32,7 @@ class RouteCache:
     """Caches route computations. In the simulator, all peers of one process share the cache."""
 
     graphs: LruCache[int, Graph] = field(default_factory=lambda: LruCache(2))
-    links: LruCache[tuple[PeerName, bytes], LinksRecord] = field(default_factory=lambda: LruCache(0))
+    links: LruCache[tuple[PeerName, bytes], PeerLinksRecord] = field(default_factory=lambda: LruCache(0))
     peers: LruCache[bytes, PeerRecord] = field(default_factory=lambda: LruCache(0))
     addresses: LruCache[tuple[int, frozenset[PeerName]], Addresses] = field(default_factory=lambda: LruCache(1))
 
@@ -184,7 +184,7 @@ class MeshNetwork:
         return [BroadcastRoute(name, tuple(sorted(below))) for name, below in children]
 
     def _build_graph(self) -> Graph:
-        claims = {name: record.established for name, record in self._topology.links.items()}
+        claims = {name: record.established_peers for name, record in self._topology.links.items()}
         return self.graph.with_links(claims, self._rewired)
 
     def _invalidate(self, name: PeerName) -> None:
@@ -197,7 +197,7 @@ class MeshNetwork:
         if self._views and self.nickname(owner) != before:
             self._renamed.add(owner)
 
-    def _set_links(self, owner: PeerName, record: LinksRecord) -> None:
+    def _set_links(self, owner: PeerName, record: PeerLinksRecord) -> None:
         if self._topology.set_links(owner, record):
             self._rewired.add(owner)
 
@@ -210,7 +210,7 @@ class MeshNetwork:
             self._refused.append(BAD_PEER_RECORD)
             return None
 
-    def _decode_links_record(self, owner: PeerName, value: bytes | None) -> LinksRecord:
+    def _decode_links_record(self, owner: PeerName, value: bytes | None) -> PeerLinksRecord:
         if value is None:
             return NO_LINKS
         try:

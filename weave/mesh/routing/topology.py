@@ -52,16 +52,16 @@ class LinkRecord(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class LinksRecord:
+class PeerLinksRecord:
     """The links of a peer, sorted by remote peer name."""
 
     links: tuple[LinkRecord, ...] = ()
-    established: frozenset[PeerName] = frozenset()
+    established_peers: frozenset[PeerName] = frozenset()
     fingerprint: int = 0
     """A hash of 64 bits over the owner and its established links."""
 
 
-NO_LINKS = LinksRecord()
+NO_LINKS = PeerLinksRecord()
 NO_FEATURES: Mapping[str, object] = {}
 
 
@@ -144,7 +144,7 @@ def _pack_links(links: Sequence[LinkRecord]) -> bytes:
     return wire.pack([[peer_name_to_bytes(link.peer), link.outbound, link.address, link.established] for link in links])
 
 
-def decode_links(owner: PeerName, value: bytes) -> LinksRecord:
+def decode_links(owner: PeerName, value: bytes) -> PeerLinksRecord:
     """Decode the links of a peer; raise `WireError` if they are invalid."""
     links = []
     for encoded in wire.expect_list(wire.unpack(value), "links", max_len=limits.MAX_LINKS):
@@ -158,13 +158,13 @@ def decode_links(owner: PeerName, value: bytes) -> LinksRecord:
     return links_record(owner, tuple(links))
 
 
-def links_record(owner: PeerName, links: tuple[LinkRecord, ...]) -> LinksRecord:
+def links_record(owner: PeerName, links: tuple[LinkRecord, ...]) -> PeerLinksRecord:
     """Return the record of a peer's links, with a hash of the established links."""
     established = frozenset(link.peer for link in links if link.established and link.peer != owner)
     if not established:
-        return LinksRecord(links)
+        return PeerLinksRecord(links)
     hashed = blake2b(",".join([owner, *sorted(established)]).encode(), digest_size=8)
-    return LinksRecord(links, established, int.from_bytes(hashed.digest(), "big"))
+    return PeerLinksRecord(links, established, int.from_bytes(hashed.digest(), "big"))
 
 
 class Topology:
@@ -172,7 +172,7 @@ class Topology:
 
     def __init__(self) -> None:
         self.peers: dict[PeerName, PeerRecord] = {}
-        self.links: dict[PeerName, LinksRecord] = {}
+        self.links: dict[PeerName, PeerLinksRecord] = {}
         self.fingerprint = 0
 
     def set_peer(self, owner: PeerName, record: PeerRecord | None) -> bool:
@@ -185,7 +185,7 @@ class Topology:
             self.peers[owner] = record
         return True
 
-    def set_links(self, owner: PeerName, record: LinksRecord) -> bool:
+    def set_links(self, owner: PeerName, record: PeerLinksRecord) -> bool:
         """Replace the links of a peer; return whether the graph changed."""
         before = self.links.get(owner, NO_LINKS)
         if record is NO_LINKS:

@@ -14,10 +14,10 @@ from weave.addresses import mac_bytes
 from weave.names import PeerName
 from weave.net.limits import COMPARE_BATCH
 from weave.net.model import Endpoint, ForwardingEntries, Mac, Packed
-from weave.net.plan import ForwardingChange, LocalEntries
+from weave.net.plan import ForwardingChange, LocalMacsAndIps
 
 T = TypeVar("T")
-NO_LOCAL = LocalEntries(frozenset(), {}, frozenset())
+NO_LOCAL = LocalMacsAndIps(frozenset(), {}, frozenset())
 
 
 class DesiredForwarding:
@@ -68,7 +68,7 @@ class DesiredForwarding:
         self._is_all_dirty |= self._endpoint_list is None
         self._endpoint_list = endpoints
 
-    def set_local_entries(self, local: LocalEntries, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
+    def set_local_entries(self, local: LocalMacsAndIps, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
         """Replace the local MACs and IPs.
 
         `macs` and `addresses` are the container MACs and IPs that may have changed since the last call.
@@ -89,10 +89,10 @@ class DesiredForwarding:
     def plan_changes(self, actual: ForwardingEntries) -> Iterator[ForwardingChange]:
         """Yield the FDB and neighbour changes in batches. Only entries marked as dirty are compared with the kernel."""
         if self._is_all_dirty:
-            self._dirty_macs |= self._by_mac.keys() | actual.vteps.keys()
+            self._dirty_macs |= self._by_mac.keys() | actual.vtep_by_mac.keys()
             self._dirty_addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local.neighbours.keys()
         for macs in batches(sorted(self._dirty_macs)):
-            pairs = [(mac, actual.vteps.get(mac), self.vtep_for(mac, actual)) for mac in macs]
+            pairs = [(mac, actual.vtep_by_mac.get(mac), self.vtep_for(mac, actual)) for mac in macs]
             yield ForwardingChange(
                 fdb_entries=[(mac, vtep) for mac, current, vtep in pairs if vtep is not None and vtep != current],
                 stale_fdb_entries=[
@@ -120,7 +120,7 @@ class DesiredForwarding:
         if mac in self._local.macs:
             return None
         if self._vteps is None or self._endpoint_list is None:
-            return actual.vteps.get(mac)
+            return actual.vtep_by_mac.get(mac)
         best = self._preferred_endpoint(mac)
         return None if best is None or best.peer is None else self._vteps[best.peer]
 

@@ -28,8 +28,8 @@ from weave.net.plan import (
     AlterDevice,
     CreateDevice,
     DesiredDevice,
+    DeviceNameConflict,
     DeviceStep,
-    NameConflict,
     RemoveDevice,
     plan_devices,
 )
@@ -104,7 +104,7 @@ def _sleeve_device(config: DatapathConfig, mtu: int, *, no_link_local: bool) -> 
         mtu,
         master=config.bridge,
         port_options=TUNNEL_PORT,
-        no_link_local=no_link_local,
+        disables_ipv6_link_local=no_link_local,
         group=TUNNELS,
     )
 
@@ -117,7 +117,7 @@ def _vxlan_device(config: DatapathConfig, version: int, mtu: int, *, no_link_loc
     MTU. IPv6 packets are never fragmented, so large frames are lost unless path MTU discovery works. The MTU must
     therefore be correct on an IPv6 underlay.
     """
-    name = config.tunnels[version]
+    name = config.tunnel_device_names[version]
     fixed = {
         nl.IFLA_VXLAN_ID: config.vni.to_bytes(4, sys.byteorder),
         nl.IFLA_VXLAN_PORT: config.port.to_bytes(2),
@@ -135,12 +135,12 @@ def _vxlan_device(config: DatapathConfig, version: int, mtu: int, *, no_link_loc
         unreported_options={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
         master=config.bridge,
         port_options=TUNNEL_PORT,
-        no_link_local=no_link_local,
+        disables_ipv6_link_local=no_link_local,
         group=TUNNELS,
     )
 
 
-def reconcile(targets: list[DesiredDevice], netlink: Netlink, namespace: int | None) -> DeviceReconcileResult:
+def reconcile_devices(targets: list[DesiredDevice], netlink: Netlink, namespace: int | None) -> DeviceReconcileResult:
     """Create and change devices until they are in the desired state.
 
     Raise `EnvironmentFailure` if the bridge cannot be configured. An error on a bridge port is reported in the result,
@@ -210,7 +210,7 @@ def _device_name_of_step(step: DeviceStep) -> str:
 
 def _apply_step(step: DeviceStep, netlink: Netlink, links: Mapping[str, NetworkDevice], namespace: int | None) -> None:
     match step:
-        case NameConflict(name, kind, desired_kind):
+        case DeviceNameConflict(name, kind, desired_kind):
             raise EnvironmentFailure(
                 f"cannot create the {desired_kind} {name}: the name is taken by a device of kind "
                 f"{kind or 'unknown'}; {_name_conflict_advice(name, desired_kind)}"

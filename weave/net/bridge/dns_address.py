@@ -82,7 +82,7 @@ class DnsAddresses:
         """Add the DNS server IPs to the bridge. DNAT queries for the second DNS IP to the routers `servers`."""
         self._add_to_bridge()
         self._servers = servers
-        await self._socket_match.apply(self.table)
+        await self._socket_match.load_table_with_fallback(self.table)
 
     def _desired_tables(self) -> list[Table] | None:
         if self._servers is None:

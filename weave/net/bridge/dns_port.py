@@ -90,7 +90,7 @@ class NftSocketSupport:
     def __init__(self) -> None:
         self.is_supported = True
 
-    async def apply(self, table: ManagedTable) -> None:
+    async def load_table_with_fallback(self, table: ManagedTable) -> None:
         """Load an nftables table whose rules may need the kernel module nft_socket.
 
         If loading fails, clear `self.is_supported`, so that the table omits those rules, and try once more.
@@ -130,7 +130,7 @@ class DnsPortRewriter:
             task_status.started()
             return
         with suppress(EnvironmentFailure):  # the reconciler reports the failure
-            await self._socket_match.apply(self.table)
+            await self._socket_match.load_table_with_fallback(self.table)
         await self.table.run(task_status)
 
     def set_addresses(self, addresses: Collection[IPAddress]) -> None:

@@ -12,7 +12,7 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net import naming
 from weave.net.containers.frames import gratuitous_frame
-from weave.net.containers.gratuitous import send_gratuitous
+from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.host import inspection, sysctl
 from weave.net.host.namespace import run_in_netns, run_in_netns_async
 from weave.net.model import DatapathConfig, Packed, in_order
@@ -24,7 +24,7 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 log = logging.getLogger("weave.net")
 
 
-class BridgeAddresses:
+class BridgeAddressManager:
     """Owns the addresses of the bridge."""
 
     def __init__(
@@ -57,7 +57,7 @@ class BridgeAddresses:
         """Return the container subnets that `weave expose` has made reachable from external hosts through this host."""
         return frozenset(address.network for address in self._exposed)
 
-    def adopt(self) -> None:
+    def adopt_existing_addresses(self) -> None:
         """Treat all IPs that are on the bridge at start-up as weave's. `restore` later replaces this set of IPs."""
         self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge))
 
@@ -106,7 +106,7 @@ class BridgeAddresses:
         mac = mac_bytes(naming.bridge_mac(self._config.peer))
         frames = [gratuitous_frame(mac, interface.packed) for interface in interfaces]
         if frames:
-            await run_in_netns_async(self._namespace, partial(send_gratuitous, self._config.bridge, frames))
+            await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
 
     async def remove(self, interface: IPInterface) -> bool:
         """Remove an address from the bridge; return whether weave had assigned it."""

@@ -26,7 +26,7 @@ def stale_tunnels(links: Sequence[NetworkDevice], config: DatapathConfig) -> lis
         for link in links
         if link.kind == "vxlan"
         and _TUNNEL.fullmatch(link.name)
-        and link.name not in config.tunnels.values()
+        and link.name not in config.tunnel_device_names.values()
         and (link.mac == naming.tunnel_mac(link.name, config.peer) or link.master in bridges)
     ]
 

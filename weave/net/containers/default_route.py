@@ -22,12 +22,14 @@ RTNH_F_ONLINK = 4
 
 def replace_default_route(container_netlink: Netlink, route: Message, version: int, subject: str) -> None:
     """Add a default route in the netlink socket's namespace. Keep the old default route with a higher metric."""
-    for exchange in plan_backup_routes(container_netlink.dump(messages.dump_routes(version), "list routes"), version):
+    for exchange in plan_default_route_demotion(
+        container_netlink.dump(messages.dump_routes(version), "list routes"), version
+    ):
         container_netlink.run(exchange, f"{subject}: raise the metric of the present default route")
     container_netlink.run([route], f"{subject}: add a default route")
 
 
-def plan_backup_routes(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
+def plan_default_route_demotion(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
     """Return netlink messages that give a higher metric to each default route that has the kernel's default metric."""
     routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)

@@ -1,7 +1,7 @@
 """Send gratuitous ARP, neighbour advertisements and multicast queries on an interface. Blocking.
 
 Two steps are slow: flooding a broadcast to every bridge port, and closing a packet socket, for which the kernel
-synchronises all CPUs. `send_gratuitous` defers both steps, so that its caller can run them on another thread.
+synchronises all CPUs. `queue_gratuitous_arp_ndp` defers both steps, so that its caller can run them on another thread.
 """
 
 import errno
@@ -19,7 +19,7 @@ GOING_DOWN = frozenset({errno.ENODEV, errno.ENXIO, errno.ENETDOWN, errno.ENOBUFS
 """The errors of an interface that is being removed. They are ignored, because its frames are no longer needed."""
 
 
-def send_gratuitous(interface: str, frames: Sequence[bytes], deferred: ExitStack) -> None:
+def queue_gratuitous_arp_ndp(interface: str, frames: Sequence[bytes], deferred: ExitStack) -> None:
     """Prepare gratuitous ARP and NDP frames for an interface. They are sent when the exit stack `deferred` closes."""
     if not frames:
         return

@@ -31,7 +31,9 @@ def stash_overlapping_routes(subnets: Sequence[IPNetwork]) -> None:
     """Move the routes that overlap these subnets from the main table to a temporary routing table."""
     with Netlink() as inside:
         for subnet in subnets:
-            steps = plan_route_stash(inside.dump(messages.dump_routes(subnet.version), "list routes"), subnet)
+            steps = plan_move_to_temporary_table(
+                inside.dump(messages.dump_routes(subnet.version), "list routes"), subnet
+            )
             if steps:
                 inside.run_collecting_errors(
                     [_ip_rule_message(_RTM_NEWRULE, subnet.version)]
@@ -55,7 +57,7 @@ def _move_routes(container_netlink: Netlink, steps: Sequence[tuple[Message, Mess
     container_netlink.run([deleted for _, deleted in steps], PURPOSE)
 
 
-def plan_route_stash(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
+def plan_move_to_temporary_table(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
     """Return netlink message pairs (add, delete) that move the routes overlapping `subnet` to a temporary table."""
     return [_move_messages(body, RT_TABLE_MAIN, TABLE) for body in bodies if _overlaps(body, subnet)]
 

@@ -19,7 +19,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.net import limits, naming
 from weave.net.containers.default_route import replace_default_route
 from weave.net.containers.frames import gratuitous_frame
-from weave.net.containers.gratuitous import send_gratuitous
+from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.containers.shaping import Limit, limit_bandwidth
 from weave.net.host import sysctl
 from weave.net.model import Attachment, AttachRequest, ContainerLinkState, Route, in_order
@@ -78,7 +78,7 @@ def attach(veth_pair: VethPair, host_netlink: Netlink, deferred: ExitStack) -> t
     caller closes `deferred`.
     """
     with Netlink() as inside:
-        present = _existing_container_end(veth_pair, host_netlink, inside)
+        present = _find_existing_container_veth(veth_pair, host_netlink, inside)
         if present is not None:
             current = _read_addresses(inside, present.index), _read_routes(inside, present.index)
             return _add_missing_config(veth_pair, inside, present, deferred, *current)
@@ -203,7 +203,7 @@ def shape_traffic(
             limit_bandwidth(inside, link.index, link.name, from_container)
 
 
-def _existing_container_end(
+def _find_existing_container_veth(
     veth_pair: VethPair, host_netlink: Netlink, container_netlink: Netlink
 ) -> NetworkDevice | None:
     """Return the container-side veth if the pair exists. First delete any stale pair with the same host-side name."""
@@ -215,11 +215,11 @@ def _existing_container_end(
         raise EnvironmentFailure(f"cannot {veth_pair}: {host_end.name} belongs to {host_end.alias}; detach it first")
     link = find_link(container_netlink, request.interface)
     if link is not None and link.peer_index == host_end.index and host_end.peer_index == link.index:
-        if not _is_configured(veth_pair, host_end):
+        if not _is_host_veth_configured(veth_pair, host_end):
             host_netlink.run(
                 [
                     messages.set_master(host_end.index, veth_pair.bridge_index),
-                    _host_end_message(veth_pair, host_end.index),
+                    _host_veth_setup_message(veth_pair, host_end.index),
                 ],
                 str(veth_pair),
             )
@@ -247,7 +247,7 @@ def _create(veth_pair: VethPair, host_netlink: Netlink) -> None:
         peer_mac=veth_pair.mac,
         namespace=veth_pair.netns_descriptor,
     )
-    errors = host_netlink.run_collecting_errors([create, _host_end_message(veth_pair, 0)])
+    errors = host_netlink.run_collecting_errors([create, _host_veth_setup_message(veth_pair, 0)])
     if not errors:
         return
     first = errors[0]
@@ -258,7 +258,7 @@ def _create(veth_pair: VethPair, host_netlink: Netlink) -> None:
     raise NetlinkFailure(str(veth_pair), first.code, first.reason)
 
 
-def _is_configured(veth_pair: VethPair, host_end: NetworkDevice) -> bool:
+def _is_host_veth_configured(veth_pair: VethPair, host_end: NetworkDevice) -> bool:
     alias = naming.veth_alias(veth_pair.request.container, veth_pair.request.interface)
     return (
         host_end.is_up
@@ -269,7 +269,7 @@ def _is_configured(veth_pair: VethPair, host_end: NetworkDevice) -> bool:
     )
 
 
-def _host_end_message(veth_pair: VethPair, index: int) -> Message:
+def _host_veth_setup_message(veth_pair: VethPair, index: int) -> Message:
     alias = naming.veth_alias(veth_pair.request.container, veth_pair.request.interface)
     return set_up_host_end(veth_pair.mtu, index, veth_pair.bridge_port_options, veth_pair.host_interface, alias=alias)
 
@@ -315,7 +315,9 @@ def _add_missing_config(
     _write_sysctls(veth_pair, [*addresses, *missing.addresses])
     left_out = _configure(veth_pair, container_netlink, link, missing)
     mac = mac_bytes(link.mac)
-    send_gratuitous(link.name, [gratuitous_frame(mac, address.packed) for address in missing.addresses], deferred)
+    queue_gratuitous_arp_ndp(
+        link.name, [gratuitous_frame(mac, address.packed) for address in missing.addresses], deferred
+    )
     return link.peer_index, Attachment(
         container=veth_pair.request.container,
         interface=veth_pair.request.interface,

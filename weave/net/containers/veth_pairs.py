@@ -20,7 +20,7 @@ from weave.net.containers.registry import Key, VethRecord, VethRegistry
 from weave.net.containers.shaping import Limit
 from weave.net.containers.veth import VethPair
 from weave.net.firewall.port_guard import GuardedPort
-from weave.net.firewall.port_guard_table import PortGuard
+from weave.net.firewall.port_guard_table import AntiSpoofingTable
 from weave.net.host import inspection
 from weave.net.host.inspection import HostVeth
 from weave.net.host.namespace import (
@@ -53,7 +53,7 @@ log = logging.getLogger("weave.net")
 T = TypeVar("T")
 
 
-class VethPairs:
+class VethPairManager:
     """Owns the veth pairs between containers and the bridge."""
 
     def __init__(
@@ -62,7 +62,7 @@ class VethPairs:
         mtu: int,
         netlink: Netlink,
         namespace: int | None,
-        guard: PortGuard,
+        guard: AntiSpoofingTable,
         grants: Mapping[Key, AssignedAddresses],
         repairs: DriftRepairLog,
     ) -> None:
@@ -173,7 +173,7 @@ class VethPairs:
                     f"{request.netns} is the host's own network namespace, not a container's; "
                     "a container on the host's network needs no attachment (use `weave expose`)"
                 )
-            host_mac = self.host_end(request.container, request.interface)[1]
+            host_mac = self.host_end_name_and_mac(request.container, request.interface)[1]
             veth_pair = VethPair(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
             addresses = frozenset(Packed(address.packed) for address in request.addresses)
             with self._guard.allow_with_rollback(GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)):
@@ -199,7 +199,7 @@ class VethPairs:
         for attachment in attachments:
             for sibling in self._same_subnet_attachments(attachment):
                 for port, others in ((attachment, sibling), (sibling, attachment)):
-                    self._guard.allow(
+                    self._guard.allow_source_ips(
                         GuardedPort(
                             port.host_interface,
                             Mac(mac_bytes(port.mac)),
@@ -229,10 +229,10 @@ class VethPairs:
         # Update the registry only now: until here `scan` would find the veth pair again, and its removal may fail.
         known = self.registry.pairs.get((container, interface))
         for other in [] if known is None else self._same_subnet_attachments(known.attachment):
-            self._guard.revoke(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
+            self._guard.revoke_source_addresses(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
         self.registry.drop((container, interface))
         self._grants.pop((container, interface), None)
-        self._guard.revoke(name)
+        self._guard.revoke_source_addresses(name)
         self.removed += existed
         return existed
 
@@ -247,12 +247,12 @@ class VethPairs:
             raise EnvironmentFailure(
                 f"cannot rename {interface} of container {naming.short_id(container)}: the interface no longer exists"
             )
-        self._guard.allow(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
+        self._guard.allow_source_ips(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
         async with self._pooled_netlink() as socket:
             socket.run(
                 [
                     messages.set_down(known.index),
-                    messages.rename(known.index, name),
+                    messages.rename_link(known.index, name),
                     messages.set_bridge_port(known.index, {}, alias=naming.veth_alias(new_container, interface)),
                     messages.set_up(known.index),
                 ],
@@ -261,7 +261,7 @@ class VethPairs:
         attachment = replace(known.attachment, container=new_container, host_interface=name)
         self.registry.drop((container, interface))
         self.registry.put((new_container, interface), replace(known, attachment=attachment))
-        self._guard.revoke(naming.host_interface(container, interface))
+        self._guard.revoke_source_addresses(naming.host_interface(container, interface))
 
     async def remove_addresses(
         self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
@@ -271,7 +271,7 @@ class VethPairs:
         if where is not None:
             with namespace(where) as descriptor:
                 await run_in_netns_async(descriptor, lambda _: veth.remove_addresses(interface, addresses))
-        self._guard.revoke(naming.host_interface(container, interface), addresses)
+        self._guard.revoke_source_addresses(naming.host_interface(container, interface), addresses)
         known = self.registry.pairs.get((container, interface))
         if known is not None:
             kept = tuple(address for address in known.attachment.addresses if address not in addresses)
@@ -357,7 +357,7 @@ class VethPairs:
                 return inspection.find_namespace(self._netlink, end.link.peer_namespace)
         return None
 
-    def host_end(self, container: str, interface: str) -> tuple[str, str]:
+    def host_end_name_and_mac(self, container: str, interface: str) -> tuple[str, str]:
         """Return the name and MAC for the host end of a veth pair."""
         name = naming.host_interface(container, interface)
         return name, naming.host_mac(name, self._config.peer)

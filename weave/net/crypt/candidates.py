@@ -36,7 +36,7 @@ class KernelCapabilities:
     esp6: str
 
     @property
-    def overhead(self) -> int:
+    def max_encryption_overhead_bytes(self) -> int:
         """Return the maximum number of bytes that encryption adds to a VXLAN packet over IPv4.
 
         If the kernel can also encrypt over IPv6, the result includes the longer IPv6 header, because any link may use
@@ -62,7 +62,7 @@ class TunnelSupport:
     probe_port: int = 0
 
 
-def tunnel_support_of(
+def build_tunnel_support(
     capabilities: KernelCapabilities, wireguard_key: bytes, wireguard_port: int, probe_port: int
 ) -> TunnelSupport:
     """Return the encrypted tunnel types that this host advertises to its peers."""

@@ -20,7 +20,7 @@ from weave.netlink import constants as nl
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.generic import get_family
 from weave.netlink.wireguard import FAMILY
-from weave.netlink.xfrm import Association, add_association
+from weave.netlink.xfrm import SecurityAssociation, add_association
 
 _ABSENT = frozenset(
     {errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT, errno.ENOSYS, errno.EAFNOSUPPORT, errno.ENOPROTOOPT}
@@ -40,8 +40,8 @@ def probe_kernel() -> KernelCapabilities:
             scratch,
             lambda: KernelCapabilities(
                 _failure_reason("WireGuard", "wireguard", _try_wireguard),
-                _failure_reason("ESP with AES-GCM", "esp4", lambda: _try_esp(4)),
-                _failure_reason("ESP with AES-GCM over IPv6", "esp6", lambda: _try_esp(6)),
+                _failure_reason("ESP with AES-GCM", "esp4", lambda: _probe_esp_support(4)),
+                _failure_reason("ESP with AES-GCM over IPv6", "esp6", lambda: _probe_esp_support(6)),
             ),
         )
     finally:
@@ -58,11 +58,11 @@ def _try_wireguard() -> None:
         generic.query(get_family(FAMILY), "find WireGuard")
 
 
-def _try_esp(version: int) -> None:
+def _probe_esp_support(version: int) -> None:
     source, destination = map(ip_address, _TRIAL_ENDS[version])
     with closing(Netlink(nl.NETLINK_XFRM)) as netlink:
         netlink.run(
-            [add_association(Association(source, destination, _TRIAL_SPI, os.urandom(ESP_KEY_BYTES)))],
+            [add_association(SecurityAssociation(source, destination, _TRIAL_SPI, os.urandom(ESP_KEY_BYTES)))],
             "add an ESP association",
         )
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 
 from weave.errors import EnvironmentFailure
-from weave.net.firewall.tables import nftables_in
+from weave.net.firewall.tables import nftables_for_netns
 from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec
 from weave.net.model import DatapathConfig
@@ -19,14 +19,14 @@ from weave.nft.managed import ManagedTable
 from weave.nft.table import Table
 
 
-def managed_encryption_filter(desired: Callable[[], Iterable[Table] | None], netns: int | None) -> ManagedTable:
+def encrypted_vxlan_filter_table(desired: Callable[[], Iterable[Table] | None], netns: int | None) -> ManagedTable:
     """Return the reconciler for the nftables table `weave_links`, which restricts VXLAN to encrypted tunnels."""
     return ManagedTable(
         "encrypted-links",
         (LINKS,),
         desired,
         impact="VXLAN is not restricted to encrypted tunnels",
-        kernel=nftables_in(netns),
+        kernel=nftables_for_netns(netns),
     )
 
 
@@ -40,4 +40,4 @@ async def wipe_links(config: DatapathConfig, *, netns: int | None = None) -> Non
         wireguard.wipe()
     with suppress(EnvironmentFailure), closing(Ipsec(netns)) as ipsec:  # a kernel without IPsec has nothing to remove
         ipsec.wipe()
-    await managed_encryption_filter(tuple, netns).apply()
+    await encrypted_vxlan_filter_table(tuple, netns).apply()

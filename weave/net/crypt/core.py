@@ -16,7 +16,7 @@ from weave.net.crypt import keys, limits, probe_messages
 from weave.net.crypt.candidates import KernelTunnel
 from weave.net.crypt.effects import Effect, LinksChanged, ReconcileKernel, SecureLink, SendProbe, TunnelQuality
 from weave.net.crypt.key_messages import AddressPair
-from weave.net.crypt.peer import LocalHost, SecurePeer, TunnelPeer
+from weave.net.crypt.peer import LocalTunnelConfig, PeerTunnels, TunnelPeer
 from weave.net.ipsec.plan import AssociationId
 from weave.net.wireguard.plan import DesiredWireGuardDevice
 from weave.noise.keys import KeyPair
@@ -42,7 +42,7 @@ class EncryptedTunnelCore:
 
     def __init__(
         self,
-        host: LocalHost,
+        host: LocalTunnelConfig,
         wireguard: KeyPair,
         adopted: AdoptedTunnels,
         *,
@@ -56,7 +56,7 @@ class EncryptedTunnelCore:
         self._wireguard = wireguard
         self._rng = rng
         self._entropy = entropy
-        self._peers: dict[PeerName, SecurePeer] = {}
+        self._peers: dict[PeerName, PeerTunnels] = {}
         self._epochs: dict[bytes, PeerName] = {}
         self._adopted_keys = adopted.wireguard_keys
         self._adopted_pairs = dict(adopted.outbound_spis or {})
@@ -121,7 +121,7 @@ class EncryptedTunnelCore:
             )
             sums = [traffic.get(key, (0, 0)) for key in keys_]
             qualities[name] = TunnelQuality(
-                *peer.quality(link.mode), sum(sent for sent, _ in sums), sum(received for _, received in sums)
+                *peer.rtt_loss_and_size(link.mode), sum(sent for sent, _ in sums), sum(received for _, received in sums)
             )
         return qualities
 
@@ -134,7 +134,7 @@ class EncryptedTunnelCore:
             if (peer.desired_wireguard() if is_wireguard else peer.esp_in_use) is not None
         )
 
-    def deadline(self) -> float:
+    def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
         return min(
             (peer.deadline() for peer in self._peers.values()),
@@ -172,7 +172,7 @@ class EncryptedTunnelCore:
                     effects += known.update(desired, now)
                 continue
             changed.append(name)
-            peer = self._peers[name] = SecurePeer(
+            peer = self._peers[name] = PeerTunnels(
                 self._host,
                 desired,
                 adopted=self._adopted_tunnels(desired),
@@ -199,7 +199,7 @@ class EncryptedTunnelCore:
         return self._refresh_links(
             self._release_adopted_tunnels(
                 self._adopted_keys - {peer.claim.wireguard_key for peer in known},
-                self._adopted_pairs.keys() - {peer.pair for peer in known},
+                self._adopted_pairs.keys() - {peer.underlay_address_pair for peer in known},
             ),
             now,
             (),
@@ -281,7 +281,7 @@ class EncryptedTunnelCore:
         tunnels = []
         if desired.claim.wireguard_key in self._adopted_keys:
             tunnels.append(KernelTunnel.WIREGUARD)
-        if desired.pair in self._adopted_pairs:
+        if desired.underlay_address_pair in self._adopted_pairs:
             tunnels.append(KernelTunnel.IPSEC)
         return tunnels
 
@@ -307,14 +307,14 @@ class EncryptedTunnelCore:
             }
         return [*effects, LinksChanged()] if changed else effects
 
-    def _release_replaced_tunnels(self, peer: SecurePeer, link: SecureLink) -> list[Effect]:
+    def _release_replaced_tunnels(self, peer: PeerTunnels, link: SecureLink) -> list[Effect]:
         """Remove the previous router process's tunnels to a peer, once a new tunnel to that peer works."""
         current = peer.key_exchange.current
         if current is None or not (self._adopted_keys or self._adopted_pairs):
             return []
         has_better = current.outbound_sa is not None or current.no_esp_reason or link.mode is KernelTunnel.WIREGUARD
         return self._release_adopted_tunnels(
-            {peer.desired.claim.wireguard_key}, {peer.desired.pair} if has_better else ()
+            {peer.desired.claim.wireguard_key}, {peer.desired.underlay_address_pair} if has_better else ()
         )
 
     def _release_adopted_tunnels(

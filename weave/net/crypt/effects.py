@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from weave.addresses import IPAddress
 from weave.names import PeerName
 from weave.net.crypt.candidates import KernelTunnel
-from weave.netlink.xfrm import Association
+from weave.netlink.xfrm import SecurityAssociation
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,18 +17,18 @@ class SendKeyMessage:
 
 
 @dataclass(frozen=True, slots=True)
-class InstallAssociation:
+class InstallIpsecSa:
     """Install an IPsec SA in the kernel."""
 
     peer: PeerName
-    association: Association
+    association: SecurityAssociation
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveAssociation:
     """Remove an IPsec SA from the kernel."""
 
-    association: Association
+    association: SecurityAssociation
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class LinksChanged:
     """The state of an encrypted link has changed."""
 
 
-Effect = SendKeyMessage | InstallAssociation | RemoveAssociation | ReconcileKernel | SendProbe | LinksChanged
+Effect = SendKeyMessage | InstallIpsecSa | RemoveAssociation | ReconcileKernel | SendProbe | LinksChanged
 
 
 @dataclass(frozen=True, slots=True)

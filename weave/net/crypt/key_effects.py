@@ -3,8 +3,8 @@
 from dataclasses import dataclass, field
 
 from weave.names import PeerName
-from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
-from weave.netlink.xfrm import Association
+from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
+from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.handshake_state import HandshakeState
 from weave.noise.keys import KeyPair
 
@@ -14,33 +14,33 @@ class KeyEpoch:
     """One generation of keys, shared by both peers."""
 
     id: bytes
-    password_key: bytes = field(repr=False)
+    password_derived_key: bytes = field(repr=False)
     """The key derived from the password that both peers used in the exchange."""
     send_key: bytes = field(repr=False)
     receive_key: bytes = field(repr=False)
-    inbound_sa: Association | None
+    inbound_sa: SecurityAssociation | None
     """The inbound IPsec SA. Without IPsec, both this field and `outbound_sa` are None."""
-    outbound_sa: Association | None
+    outbound_sa: SecurityAssociation | None
     no_esp_reason: str = ""
     """The reason why IPsec was requested but not negotiated."""
 
 
 @dataclass(frozen=True, slots=True)
-class SendMessage:
+class SendKeyExchangeMessage:
     """Send a key exchange message to the peer over the mesh."""
 
     payload: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class AddAssociation:
+class AddIpsecSa:
     """Install an IPsec SA in the kernel. Each SA is installed only once."""
 
-    association: Association
+    association: SecurityAssociation
 
 
 @dataclass(frozen=True, slots=True)
-class UseAssociation:
+class ActivateOutboundSa:
     """Use the IPsec SA with this SPI for packets to the remote address."""
 
     pair: AddressPair
@@ -48,10 +48,10 @@ class UseAssociation:
 
 
 @dataclass(frozen=True, slots=True)
-class DropAssociation:
+class RemoveIpsecSa:
     """Remove an IPsec SA from the kernel."""
 
-    association: Association
+    association: SecurityAssociation
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class KeysAgreed:
     epoch: KeyEpoch
 
 
-Effect = SendMessage | AddAssociation | UseAssociation | DropAssociation | KeysAgreed
+Effect = SendKeyExchangeMessage | AddIpsecSa | ActivateOutboundSa | RemoveIpsecSa | KeysAgreed
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class LocalIdentity:
     """This host's identity and secret keys for the key exchange."""
 
     name: PeerName
-    static: KeyPair
+    static_key_pair: KeyPair
     incarnation: int
     password_keys: tuple[bytes, ...] = field(repr=False)
 
@@ -80,11 +80,11 @@ class PendingOffer:
 
     state: HandshakeState
     id: bytes
-    parameters: ExchangeParameters
+    parameters: KeyExchangeParameters
 
 
 @dataclass(slots=True)
-class PendingExchange:
+class PendingKeyExchange:
     """A key exchange that waits for the initiator's confirmation message."""
 
     epoch: KeyEpoch

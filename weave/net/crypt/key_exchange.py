@@ -28,9 +28,16 @@ from weave.errors import RemoteError
 from weave.names import PeerName
 from weave.net.crypt import key_effects, keys, limits
 from weave.net.crypt import key_messages as wire
-from weave.net.crypt.key_effects import Effect, KeyEpoch, LocalIdentity, PendingExchange, PendingOffer, SendMessage
-from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
-from weave.netlink.xfrm import Association
+from weave.net.crypt.key_effects import (
+    Effect,
+    KeyEpoch,
+    LocalIdentity,
+    PendingKeyExchange,
+    PendingOffer,
+    SendKeyExchangeMessage,
+)
+from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
+from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.wire import WireError
 
@@ -64,7 +71,7 @@ class KeyExchange:
         self._previous: KeyEpoch | None = None
         self._previous_until = inf
         self._offer: PendingOffer | None = None
-        self._pending: PendingExchange | None = None
+        self._pending: PendingKeyExchange | None = None
         self._confirm: bytes | None = None
         self._confirms_left = 0
         self._confirm_at = inf
@@ -83,7 +90,7 @@ class KeyExchange:
 
     # -- requests ------------------------------------------------------------------------------------------------
 
-    def set_address_pair(self, pair: AddressPair | None, now: float) -> list[Effect]:
+    def set_underlay_ips(self, pair: AddressPair | None, now: float) -> list[Effect]:
         """Set the local and remote underlay IPs for IPsec; None disables IPsec. SAs for the old IPs are removed."""
         if pair == self._pair:
             return []
@@ -129,7 +136,7 @@ class KeyExchange:
         pending = None if self._pending is None else self._pending.epoch
         return [epoch for epoch in (pending, self.current, self._previous) if epoch is not None]
 
-    def installed_associations(self) -> list[Association]:
+    def installed_associations(self) -> list[SecurityAssociation]:
         """Return the installed IPsec SAs. An unconfirmed key exchange has only an inbound SA."""
         held = [] if self._pending is None else [self._pending.epoch.inbound_sa]
         for epoch in filter(None, (self.current, self._previous)):
@@ -172,7 +179,7 @@ class KeyExchange:
 
     def _on_offer(self, message: wire.KeyMessage, now: float) -> None:
         if self._pending is not None and self._pending.offer == message.body:
-            self._effects.append(SendMessage(self._pending.answer))
+            self._effects.append(SendKeyExchangeMessage(self._pending.answer))
             return
         state = self._new_handshake(self._identity.password_keys)
         remote = wire.unpack_parameters(state.read_message(message.body))
@@ -180,7 +187,7 @@ class KeyExchange:
             raise WireError("key offer rejected: sent with the static key of another peer")
         if (remote.incarnation, remote.sequence) <= self._latest_received:
             floor = state.write_message(wire.pack_min_sequence(self._latest_received))
-            self._effects.append(SendMessage(wire.encode(wire.STALE, message.id, floor)))
+            self._effects.append(SendKeyExchangeMessage(wire.encode(wire.STALE, message.id, floor)))
             raise WireError("stale key offer: replayed, or older than the latest offer")
         self._latest_received = remote.incarnation, remote.sequence
         if self._pending is not None and remote.current_epoch == self._pending.epoch.id:
@@ -190,10 +197,10 @@ class KeyExchange:
         epoch = self._derive_epoch(state, local, remote, self._identity.password_keys[0])
         if self._pending is not None:
             self._drop_epoch(self._pending.epoch)
-        self._pending = PendingExchange(epoch, message.body, answer)
+        self._pending = PendingKeyExchange(epoch, message.body, answer)
         if epoch.inbound_sa is not None:
-            self._effects.append(key_effects.AddAssociation(epoch.inbound_sa))
-        self._effects.append(SendMessage(answer))
+            self._effects.append(key_effects.AddIpsecSa(epoch.inbound_sa))
+        self._effects.append(SendKeyExchangeMessage(answer))
 
     def _on_accept(self, message: wire.KeyMessage, now: float) -> None:
         offer = self._offer
@@ -205,7 +212,7 @@ class KeyExchange:
             offer.state, offer.parameters, remote, self._identity.password_keys[offer.state.psk_index]
         )
         if epoch.inbound_sa is not None:
-            self._effects.append(key_effects.AddAssociation(epoch.inbound_sa))
+            self._effects.append(key_effects.AddIpsecSa(epoch.inbound_sa))
         self._activate_epoch(epoch, now)
         confirm = wire.confirmation_mac(keys.confirmation_key(epoch.send_key), wire.CONFIRM, epoch.id)
         self._confirm = wire.encode(wire.CONFIRM, epoch.id, confirm)
@@ -217,7 +224,9 @@ class KeyExchange:
         if offer is None or message.id != offer.id:
             return
         self._offer = None
-        self._latest_sent = max(self._latest_sent, wire.unpack_min_sequence(offer.state.read_message(message.body)))
+        self._latest_sent = max(
+            self._latest_sent, wire.unpack_min_offer_sequence(offer.state.read_message(message.body))
+        )
         self._retry_soon(now)
 
     def _on_confirm(self, message: wire.KeyMessage, now: float) -> None:
@@ -230,7 +239,7 @@ class KeyExchange:
         assert self.current is not None
         self._verify_mac(self.current, message)
         done = wire.confirmation_mac(keys.confirmation_key(self.current.send_key), wire.DONE, message.id)
-        self._effects.append(SendMessage(wire.encode(wire.DONE, message.id, done)))
+        self._effects.append(SendKeyExchangeMessage(wire.encode(wire.DONE, message.id, done)))
 
     def _activate_pending_epoch(self, now: float) -> None:
         assert self._pending is not None
@@ -274,7 +283,7 @@ class KeyExchange:
             self._confirm_at = inf
             self._rekey_at = now
             return
-        self._effects.append(SendMessage(self._confirm))
+        self._effects.append(SendKeyExchangeMessage(self._confirm))
         self._confirms_left -= 1
         self._confirm_at = now + limits.CONFIRM_RETRY_S
 
@@ -300,7 +309,7 @@ class KeyExchange:
         self._attempt_at = now + self._backoff * self._rng.uniform(1.0, 1.25)
         self._backoff = min(2 * self._backoff, limits.MAX_OFFER_RETRY_S)
         if not self._is_initiator:
-            self._effects.append(SendMessage(wire.encode(wire.POKE, b"", bytes([self._pair is not None]))))
+            self._effects.append(SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._pair is not None]))))
             return
         incarnation, number = self._latest_sent
         self._latest_sent = incarnation, number + 1
@@ -313,28 +322,28 @@ class KeyExchange:
             self.failure = str(exc)
             return
         self._offer = PendingOffer(state, message[: wire.ID_BYTES], terms)
-        self._effects.append(SendMessage(wire.encode(wire.OFFER, b"", message)))
+        self._effects.append(SendKeyExchangeMessage(wire.encode(wire.OFFER, b"", message)))
 
     def _new_handshake(self, psks: Sequence[bytes]) -> HandshakeState:
         return HandshakeState(
             wire.PROTOCOL,
             initiator=self._is_initiator,
             prologue=self._prologue,
-            static=self._identity.static,
+            static=self._identity.static_key_pair,
             ephemeral=self._entropy(keys.KEY_BYTES),
             psks=psks,
             remote_static=self._static_key if self._is_initiator else None,
         )
 
-    def _local_parameters(self, remote: ExchangeParameters | None) -> ExchangeParameters:
+    def _local_parameters(self, remote: KeyExchangeParameters | None) -> KeyExchangeParameters:
         """Return the local IPsec parameters for a key offer, or for the reply to the peer's offer."""
         current = b"" if self.current is None else self.current.id
-        local = ExchangeParameters(
+        local = KeyExchangeParameters(
             pair=self._pair, incarnation=self._latest_sent[0], sequence=self._latest_sent[1], current_epoch=current
         )
         if self._pair is None:
             return replace(local, no_esp_reason="the other end does not need IPsec now")
-        if remote is not None and remote.spi and not self._pair.fits(remote.pair):
+        if remote is not None and remote.spi and not self._pair.matches_remote_view(remote.pair):
             return replace(local, no_esp_reason="there is NAT between the two hosts, which ESP does not support")
         return replace(local, spi=self._new_spi())
 
@@ -346,15 +355,19 @@ class KeyExchange:
                 return spi
 
     def _derive_epoch(
-        self, state: HandshakeState, local: ExchangeParameters, remote: ExchangeParameters, password_key: bytes
+        self, state: HandshakeState, local: KeyExchangeParameters, remote: KeyExchangeParameters, password_key: bytes
     ) -> KeyEpoch:
         send, receive = state.split_keys()
         inbound = outbound = None
         why = remote.no_esp_reason or local.no_esp_reason if local.pair == self._pair else ""
         if local.spi and remote.spi and local.pair == self._pair and self._pair is not None:
-            if self._pair.fits(remote.pair):
-                inbound = Association(self._pair.other, self._pair.own, local.spi, keys.esp_key(receive, local.spi))
-                outbound = Association(self._pair.own, self._pair.other, remote.spi, keys.esp_key(send, remote.spi))
+            if self._pair.matches_remote_view(remote.pair):
+                inbound = SecurityAssociation(
+                    self._pair.other, self._pair.own, local.spi, keys.esp_key(receive, local.spi)
+                )
+                outbound = SecurityAssociation(
+                    self._pair.own, self._pair.other, remote.spi, keys.esp_key(send, remote.spi)
+                )
             else:
                 why = why or "the two hosts see each other at different addresses"
         return KeyEpoch(wire.epoch_id(state.handshake_hash), password_key, send, receive, inbound, outbound, why)
@@ -372,14 +385,14 @@ class KeyExchange:
         if epoch.outbound_sa is not None:
             pair = AddressPair(epoch.outbound_sa.source, epoch.outbound_sa.destination)
             self._effects += [
-                key_effects.AddAssociation(epoch.outbound_sa),
-                key_effects.UseAssociation(pair, epoch.outbound_sa.spi),
+                key_effects.AddIpsecSa(epoch.outbound_sa),
+                key_effects.ActivateOutboundSa(pair, epoch.outbound_sa.spi),
             ]
         self._effects.append(key_effects.KeysAgreed(epoch))
 
     def _drop_epoch(self, epoch: KeyEpoch) -> None:
         self._effects += [
-            key_effects.DropAssociation(association)
+            key_effects.RemoveIpsecSa(association)
             for association in (epoch.outbound_sa, epoch.inbound_sa)
             if association is not None
         ]

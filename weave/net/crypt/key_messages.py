@@ -47,7 +47,7 @@ class AddressPair:
     own: IPAddress
     other: IPAddress
 
-    def fits(self, seen: "AddressPair | None") -> bool:
+    def matches_remote_view(self, seen: "AddressPair | None") -> bool:
         """Return whether the remote peer reports the same two IPs (`seen`), swapped. If so, the path has no NAT."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 
@@ -56,7 +56,7 @@ Way = AddressPair  # the name in earlier releases
 
 
 @dataclass(frozen=True, slots=True)
-class ExchangeParameters:
+class KeyExchangeParameters:
     """One peer's key exchange parameters: its inbound SPI, the IPsec addresses, and counters against replay."""
 
     spi: int = 0
@@ -119,7 +119,7 @@ def has_valid_mac(key: bytes, message: KeyMessage) -> bool:
     return compare_digest(message.body, confirmation_mac(key, message.kind, message.id))
 
 
-def pack_parameters(parameters: ExchangeParameters) -> bytes:
+def pack_parameters(parameters: KeyExchangeParameters) -> bytes:
     """Encode the key exchange parameters."""
     value: dict[str, Plain] = {
         "i": parameters.incarnation,
@@ -133,14 +133,14 @@ def pack_parameters(parameters: ExchangeParameters) -> bytes:
     return pack(value)
 
 
-def unpack_parameters(data: bytes) -> ExchangeParameters:
+def unpack_parameters(data: bytes) -> KeyExchangeParameters:
     """Decode the remote peer's key exchange parameters."""
     body = expect_map(unpack(data), "terms of a link")
     spi = expect_int(body.get("spi"), "an SPI", high=MAX_SPI)
     if 0 < spi < MIN_SPI:
         raise WireError(f"invalid key exchange message: SPI {spi} is in the reserved range")
     pair = _unpack_address_pair(body)
-    return ExchangeParameters(
+    return KeyExchangeParameters(
         spi if pair is not None else 0,
         pair,
         expect_int(body.get("i"), "an incarnation", high=MAX_SPI),
@@ -155,7 +155,7 @@ def pack_min_sequence(min_sequence: tuple[int, int]) -> bytes:
     return pack({"floor": list(min_sequence)})
 
 
-def unpack_min_sequence(data: bytes) -> tuple[int, int]:
+def unpack_min_offer_sequence(data: bytes) -> tuple[int, int]:
     """Decode the sequence number that the next key offer must exceed, for replay protection."""
     body = expect_map(unpack(data), "the answer to a stale offer")
     incarnation, number = expect_list(body.get("floor"), "a floor", size=2)

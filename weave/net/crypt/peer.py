@@ -21,7 +21,7 @@ from weave.net.crypt.candidates import (
 )
 from weave.net.crypt.effects import (
     Effect,
-    InstallAssociation,
+    InstallIpsecSa,
     ReconcileKernel,
     RemoveAssociation,
     SecureLink,
@@ -53,13 +53,13 @@ class TunnelPeer:
     """
 
     @property
-    def pair(self) -> AddressPair:
+    def underlay_address_pair(self) -> AddressPair:
         """Return the local and the remote underlay address of the link."""
         return self.way
 
 
 @dataclass(frozen=True, slots=True)
-class LocalHost:
+class LocalTunnelConfig:
     """The local host's keys, tunnel support and MTUs, which apply to the encrypted links to all peers."""
 
     identity: LocalIdentity
@@ -71,12 +71,12 @@ class LocalHost:
     """The MTU of the WireGuard device."""
 
 
-class SecurePeer:
+class PeerTunnels:
     """The local state of all tunnels to one peer."""
 
     def __init__(
         self,
-        host: LocalHost,
+        host: LocalTunnelConfig,
         desired: TunnelPeer,
         *,
         adopted: Sequence[KernelTunnel],
@@ -107,13 +107,20 @@ class SecurePeer:
         """Return the tunnel types that both peers support, except types that the local kernel recently rejected."""
         desired = self.desired
         tunnels = common_tunnels(
-            self._host.tunnel_support, desired.claim, desired.pair.other.version, is_behind_nat=desired.translated
+            self._host.tunnel_support,
+            desired.claim,
+            desired.underlay_address_pair.other.version,
+            is_behind_nat=desired.translated,
         )
         return tuple(tunnel for tunnel in tunnels if tunnel not in self._disabled)
 
     def vtep_address(self, tunnel: KernelTunnel) -> IPAddress:
         """Return the VXLAN destination address for traffic through this tunnel."""
-        return keys.inner_address(self.desired.peer) if tunnel is KernelTunnel.WIREGUARD else self.desired.pair.other
+        return (
+            keys.inner_address(self.desired.peer)
+            if tunnel is KernelTunnel.WIREGUARD
+            else self.desired.underlay_address_pair.other
+        )
 
     def desired_wireguard(self) -> DesiredWireGuardPeer | None:
         """Return the WireGuard peer configuration; None if the link does not use WireGuard or has no keys yet."""
@@ -124,9 +131,9 @@ class SecurePeer:
         remote = desired.claim.wireguard_key
         return DesiredWireGuardPeer(
             remote,
-            keys.wireguard_psk(epoch.password_key, self._host.tunnel_support.wireguard_key, remote),
+            keys.wireguard_psk(epoch.password_derived_key, self._host.tunnel_support.wireguard_key, remote),
             keys.inner_address(desired.peer),
-            (desired.pair.other, desired.claim.wireguard_port),
+            (desired.underlay_address_pair.other, desired.claim.wireguard_port),
             limits.KEEPALIVE_S if desired.translated else 0,
         )
 
@@ -146,7 +153,7 @@ class SecurePeer:
                             tunnel,
                             self._host.tunnel_support,
                             self.desired.claim,
-                            self.desired.pair.other.version,
+                            self.desired.underlay_address_pair.other.version,
                             self._host.capabilities,
                         ),
                     )
@@ -164,7 +171,7 @@ class SecurePeer:
             reasons.append((tunnel, self._tunnel_unused_reason(tunnel, monitor)))
         return SecureLink(self.desired.peer, None, None, None, tuple(reasons))
 
-    def quality(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
+    def rtt_loss_and_size(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
         """Return the RTT, the packet loss and the datagram size of a tunnel."""
         monitor = self.monitors.get(tunnel)
         return (None, 0.0, 0) if monitor is None else (monitor.rtt_s, monitor.loss, self._large_probe_bytes(tunnel))
@@ -179,7 +186,7 @@ class SecurePeer:
             *(monitor.deadline() for monitor in self.monitors.values()),
         )
 
-    def set_local_host(self, host: LocalHost) -> None:
+    def set_local_host(self, host: LocalTunnelConfig) -> None:
         """Store the local host's settings (`host`), which contain a new overlay MTU."""
         self._host = host
 
@@ -289,18 +296,18 @@ class SecurePeer:
             return self._set_esp_address_pair(None, now)
         if KernelTunnel.WIREGUARD not in local or (wireguard is not None and wireguard.phase == FAILED):
             self._drop_esp_at = inf
-            return self._set_esp_address_pair(self.desired.pair, now)
+            return self._set_esp_address_pair(self.desired.underlay_address_pair, now)
         if self._needs_esp and wireguard is not None and wireguard.is_usable(now):
             self._drop_esp_at = min(self._drop_esp_at, now + limits.GRACE_S)
         if self._drop_esp_at <= now:
             return self._set_esp_address_pair(None, now)
-        return self._set_esp_address_pair(self.desired.pair, now) if self._needs_esp else []
+        return self._set_esp_address_pair(self.desired.underlay_address_pair, now) if self._needs_esp else []
 
     def _set_esp_address_pair(self, pair: AddressPair | None, now: float) -> list[Effect]:
         if pair is None:
             self._drop_esp_at = inf
         self._needs_esp = pair is not None
-        effects = self._translate_key_effects(self.key_exchange.set_address_pair(pair, now), now)
+        effects = self._translate_key_effects(self.key_exchange.set_underlay_ips(pair, now), now)
         if self.esp_in_use is not None and self.esp_in_use[0] != pair:
             self._stop_esp()
             effects.append(ReconcileKernel())
@@ -319,13 +326,13 @@ class SecurePeer:
         actions: list[Effect] = []
         for effect in effects:
             match effect:
-                case key_effects.SendMessage(payload):
+                case key_effects.SendKeyExchangeMessage(payload):
                     actions.append(SendKeyMessage(self.desired.peer, payload))
-                case key_effects.AddAssociation(association):
-                    actions.append(InstallAssociation(self.desired.peer, association))
-                case key_effects.DropAssociation(association):
+                case key_effects.AddIpsecSa(association):
+                    actions.append(InstallIpsecSa(self.desired.peer, association))
+                case key_effects.RemoveIpsecSa(association):
                     actions.append(RemoveAssociation(association))
-                case key_effects.UseAssociation(pair, spi):
+                case key_effects.ActivateOutboundSa(pair, spi):
                     self.esp_in_use = pair, spi
                     self._start_monitor(KernelTunnel.IPSEC, now)
                     actions.append(ReconcileKernel())

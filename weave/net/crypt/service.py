@@ -16,18 +16,18 @@ from dataclasses import dataclass, field
 import trio
 
 from weave.addresses import IPAddress, ip_address
-from weave.clock import sleep_aligned
+from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net.crypt import limits
-from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, tunnel_support_of
-from weave.net.crypt.cleanup import managed_encryption_filter
+from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, build_tunnel_support
+from weave.net.crypt.cleanup import encrypted_vxlan_filter_table
 from weave.net.crypt.core import AdoptedTunnels, EncryptedTunnelCore
 from weave.net.crypt.effects import (
     Effect,
-    InstallAssociation,
+    InstallIpsecSa,
     LinksChanged,
     ReconcileKernel,
     RemoveAssociation,
@@ -39,7 +39,7 @@ from weave.net.crypt.effects import (
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import AddressPair
 from weave.net.crypt.keys import key_exchange_psk, wireguard_keys
-from weave.net.crypt.peer import LocalHost, TunnelPeer
+from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.crypt.probe_sockets import ProbeSockets, source_address_for
 from weave.net.crypt.ruleset import encryption_filter_table
 from weave.net.host.namespace import run_in_netns
@@ -82,7 +82,7 @@ class CryptConfig:
     @property
     def claim(self) -> TunnelSupport:
         """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
-        return tunnel_support_of(
+        return build_tunnel_support(
             self.ability, wireguard_keys(self.static.private).public, self.wireguard_port, self.probe_port
         )
 
@@ -96,7 +96,7 @@ class SecureLinks:
         self._config = config
         self._namespace = namespace
         self._sockets = sockets
-        self._table = managed_encryption_filter(self._desired_table, namespace)
+        self._table = encrypted_vxlan_filter_table(self._desired_table, namespace)
         self._allowed: tuple[frozenset[IPAddress], frozenset[IPAddress]] | None = None
         """The peer addresses for plain VXLAN and for VXLAN in ESP; None leaves the existing nftables table as is."""
         tunnel_mtu = config.underlay_mtu - limits.WIREGUARD_OVERHEAD
@@ -111,7 +111,7 @@ class SecureLinks:
             config.datapath.peer, config.static, config.incarnation, tuple(map(key_exchange_psk, config.password_keys))
         )
         self._core = EncryptedTunnelCore(
-            LocalHost(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
+            LocalTunnelConfig(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
             wireguard_keys(config.static.private),
             self._read_adopted_tunnels(),
             rng=random.SystemRandom(),
@@ -133,7 +133,9 @@ class SecureLinks:
         """Adopt the tunnels that the previous router process left in a network namespace."""
         async with AsyncExitStack() as stack:
             netlink = stack.enter_context(run_in_netns(netns, Netlink))
-            sockets = run_in_netns(netns, lambda: ProbeSockets(config.probe_port, enabled=config.ability.overhead > 0))
+            sockets = run_in_netns(
+                netns, lambda: ProbeSockets(config.probe_port, enabled=config.ability.max_encryption_overhead_bytes > 0)
+            )
             stack.enter_context(closing(sockets))
             links = cls(config, netlink, netns, sockets)
             for owned in (links._wireguard, links._ipsec):
@@ -150,7 +152,7 @@ class SecureLinks:
         """Return the state of the encrypted tunnels to each peer."""
         return self._core.links()
 
-    def qualities(self) -> dict[PeerName, TunnelQuality]:
+    def tunnel_qualities(self) -> dict[PeerName, TunnelQuality]:
         """Return each active tunnel's RTT and packet loss from probes, and its byte counters from the kernel."""
         traffic: dict[bytes | AssociationId, tuple[int, int]] = {}
         with suppress(EnvironmentFailure):
@@ -171,7 +173,7 @@ class SecureLinks:
             }
         return self._core.tunnel_qualities(traffic)
 
-    def adopted(self) -> frozenset[IPAddress]:
+    def adopted_vteps(self) -> frozenset[IPAddress]:
         """Return the VTEPs of all IPsec peers, and of the WireGuard peers that the previous router process left."""
         kept = self._core.desired_wireguard().preserved_keys
         return frozenset(self._adopted_inner[key] for key in kept) | self._core.ipsec_addresses()
@@ -181,7 +183,7 @@ class SecureLinks:
         source = run_in_netns(self._namespace, lambda: source_address_for(address))
         return None if source is None else AddressPair(source, address)
 
-    def accepted(self) -> frozenset[IPAddress]:
+    def accepted_vxlan_sources(self) -> frozenset[IPAddress]:
         """Return the source IPs from which VXLAN packets are accepted inside an encrypted tunnel."""
         return (
             frozenset(peer.inner_address for peer in self._core.desired_wireguard().peers)
@@ -207,16 +209,16 @@ class SecureLinks:
         """Replace the pre-shared keys derived from the mesh passwords. Tunnels keep their keys until they rekey."""
         self._core.set_password_keys(tuple(map(key_exchange_psk, psks)))
 
-    async def remove_unknown(self) -> None:
+    async def remove_leftover_tunnels(self) -> None:
         """Remove the previous router process's tunnels to peers not in `set_peers`; wait until WireGuard is updated."""
         self._apply_effects(self._core.remove_unused_adopted_tunnels(trio.current_time()))
         await self._wireguard_reconciler.reconcile_now()
 
-    def resize(self, segment_mtu: int) -> None:
+    def set_segment_mtu(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
         self._core.set_segment_mtu(segment_mtu)
 
-    def message(self, peer: PeerName, payload: bytes) -> None:
+    def handle_message(self, peer: PeerName, payload: bytes) -> None:
         """Pass a key exchange message from the mesh to the tunnel state machine."""
         self._apply_effects(self._core.handle_message(peer, payload, trio.current_time()))
 
@@ -247,7 +249,7 @@ class SecureLinks:
     async def _run_timers(self) -> None:
         while True:
             self._wakeup = trio.Event()
-            with trio.move_on_at(self._core.deadline()):  # too costly to recompute after each event
+            with trio.move_on_at(self._core.next_tick_at()):  # too costly to recompute after each event
                 await self._wakeup.wait()
             self._apply_effects(self._core.tick(trio.current_time()))
 
@@ -266,7 +268,7 @@ class SecureLinks:
     async def _resync_kernel_periodically(self) -> None:
         """Periodically check the kernel's tunnel configuration, and restore any missing parts."""
         while True:
-            await sleep_aligned(limits.CHECK_INTERVAL_S)
+            await sleep_aligned_to_second(limits.CHECK_INTERVAL_S)
             self._reconcile()
             if self._ipsec is not None:
                 try:
@@ -289,7 +291,7 @@ class SecureLinks:
         match effect:
             case SendKeyMessage(peer, payload):
                 self.on_send(peer, payload)
-            case InstallAssociation(peer, association):
+            case InstallIpsecSa(peer, association):
                 assert self._ipsec is not None, "there are associations only with ESP"
                 try:
                     self._ipsec.install_association(association)

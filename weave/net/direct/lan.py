@@ -50,7 +50,7 @@ def route_device_exists(netlink: Netlink, route: LanRoute) -> bool:
     return device is not None and device.index == route.index
 
 
-def untrusted_reason(peer: DirectPeer, source: IPAddress) -> str:
+def untrusted_lan_reason(peer: DirectPeer, source: IPAddress) -> str:
     """Return why this host and `peer` do not trust the LAN between them; empty if both hosts trust it.
 
     A host trusts the LAN if one of its `--direct-subnets` contains the underlay addresses of both hosts.

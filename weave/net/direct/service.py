@@ -13,7 +13,7 @@ from contextlib import closing
 import trio
 
 from weave.addresses import IPNetwork
-from weave.clock import Timer, sleep_aligned
+from weave.clock import Timer, sleep_aligned_to_second
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.logs import fields
@@ -22,10 +22,10 @@ from weave.net.bridge.devices import find_device
 from weave.net.direct import devices
 from weave.net.direct.containers import DirectContainerMaps
 from weave.net.direct.core import DirectProbeCore, SendDirectProbe
-from weave.net.direct.lan import DirectPeer, find_lan_route, route_device_exists, untrusted_reason
+from weave.net.direct.lan import DirectPeer, find_lan_route, route_device_exists, untrusted_lan_reason
 from weave.net.direct.limits import ACCEPTED_S, DEBOUNCE_S, HANDOVER_S, RENEW_S, ROUTE_AGE_S
 from weave.net.direct.probe import ETH_P, ETHERTYPE
-from weave.net.direct.table import LEASE, DirectRuleInputs, LanRoute, direct_table, expiring_enable_elements
+from weave.net.direct.table import LEASE, DirectRuleInputs, LanRoute, direct_table, lease_elements
 from weave.net.model import DatapathConfig, Endpoint, Mac, Packed
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -84,7 +84,7 @@ class DirectLinks:
         self._sender: socket.socket | None = None
 
     @property
-    def failure(self) -> str | None:
+    def host_wide_error(self) -> str | None:
         """Return the error that disables all direct links on this host; None if there is no error."""
         return self._table.reconciler.error
 
@@ -102,18 +102,18 @@ class DirectLinks:
         """Trigger a reconcile, because the local containers or the devices may have changed."""
         self._table.trigger()
 
-    def states(self) -> Mapping[PeerName, str]:
+    def inactive_reasons(self) -> Mapping[PeerName, str]:
         """Return, for each peer, the reason why its direct link is not in use; empty for an active direct link."""
-        return {name: "" if name in self._direct_peers else self.unused_reason(name) for name in self._peers}
+        return {name: "" if name in self._direct_peers else self.link_unused_reason(name) for name in self._peers}
 
-    def unused_reason(self, peer: PeerName) -> str:
+    def link_unused_reason(self, peer: PeerName) -> str:
         """Return the reason why the direct link to a host is not in use. The host need not be a current peer."""
         if peer not in self._peers:
             return "its link is no longer plain VXLAN, or the host has left"
         route = self._routes.get(peer, "its address has not been looked up yet")
         if isinstance(route, str):
             return route
-        return self.failure or (
+        return self.host_wide_error or (
             "its router cannot be reached"
             if not self._peers[peer].is_reachable
             else self._probe_core.unverified_reason(peer)
@@ -136,7 +136,7 @@ class DirectLinks:
     async def leave(self) -> None:
         """Fall back to VXLAN at shutdown, because a stopped router cannot detect the failure of a direct link."""
         self._is_stopping = True
-        self._set_nft_lease([])
+        self._renew_or_revoke_lease([])
 
     want = set_peers  # backward-compatible alias
 
@@ -158,7 +158,7 @@ class DirectLinks:
             peer = self._peers.get(send.peer)
             if peer is None or self._sender is None:
                 continue
-            device = self._config.tunnels[peer.address.version]
+            device = self._config.tunnel_device_names[peer.address.version]
             try:
                 self._sender.sendto(send.frame, (device, ETH_P[self._networks[0].version]))
             except OSError as exc:
@@ -178,7 +178,7 @@ class DirectLinks:
         self._send_probes_and_update_table(self._probe_core.set_peers(eligible, trio.current_time()))
 
     def _notify_if_changed(self) -> None:
-        states = self.states()
+        states = self.inactive_reasons()
         if states != self._reported_states:
             self._reported_states = states
             self.on_changed()
@@ -188,14 +188,18 @@ class DirectLinks:
     def _desired_tables(self) -> list[Table]:
         now = trio.current_time()
         with closing(Netlink()) as netlink:
-            if now >= self._resolved_at + ROUTE_AGE_S or self.failure is not None:  # a device may have been removed
+            if (
+                now >= self._resolved_at + ROUTE_AGE_S or self.host_wide_error is not None
+            ):  # a device may have been removed
                 self._resolve_routes(netlink, now)
             routes = {name: route for name, (route, _) in sorted(self._accepted.items())}
             bridge = find_device(netlink, self._config.bridge)
             if bridge is None:
                 raise EnvironmentFailure(f"the bridge {self._config.bridge} is missing; the router will recreate it")
             tunnels = [
-                link for version in ETH_P if (link := find_device(netlink, self._config.tunnels[version])) is not None
+                link
+                for version in ETH_P
+                if (link := find_device(netlink, self._config.tunnel_device_names[version])) is not None
             ]
             rules = DirectRuleInputs(
                 bridge.mac,
@@ -212,7 +216,7 @@ class DirectLinks:
     def _on_table_loaded(self) -> None:
         now = trio.current_time()
         self._routed_peers = self._planned_peers or frozenset()
-        self._set_nft_lease(expiring_enable_elements())
+        self._renew_or_revoke_lease(lease_elements())
         self._update_nft_maps()
         self._send_due_probes()
         self._table.reconciler.trigger_at(min(now + ROUTE_AGE_S, self._containers.next_eligible_at(now)))
@@ -223,7 +227,7 @@ class DirectLinks:
         for name, peer in self._peers.items():
             route = find_lan_route(netlink, peer.address)
             if isinstance(route, LanRoute):
-                route = untrusted_reason(peer, route.source) or route
+                route = untrusted_lan_reason(peer, route.source) or route
             self._routes[name] = route
             if isinstance(route, LanRoute):
                 self._accepted[name] = route, now + ACCEPTED_S
@@ -249,7 +253,7 @@ class DirectLinks:
     def _set_direct_peers(self, usable: frozenset[PeerName]) -> None:
         """Record the peers whose direct path is in use. After a path failure, resolve the next-hop MACs again."""
         for name in sorted(usable ^ self._direct_peers):
-            mode, reason = ("direct", "") if name in usable else ("vxlan", self.unused_reason(name))
+            mode, reason = ("direct", "") if name in usable else ("vxlan", self.link_unused_reason(name))
             log.info("link mode changed", extra=fields(peer=name, mode=mode, reason=reason))
         if self._direct_peers - usable:
             self._resolved_at = 0.0
@@ -258,15 +262,15 @@ class DirectLinks:
 
     async def _renew_nft_lease(self) -> None:
         while True:
-            await sleep_aligned(RENEW_S)
-            if self.failure is None:
-                self._set_nft_lease(expiring_enable_elements())
+            await sleep_aligned_to_second(RENEW_S)
+            if self.host_wide_error is None:
+                self._renew_or_revoke_lease(lease_elements())
             else:
                 self._routed_peers = frozenset()
                 self._send_due_probes()
             self._notify_if_changed()
 
-    def _set_nft_lease(self, elements_: Sequence[Element]) -> None:
+    def _renew_or_revoke_lease(self, elements_: Sequence[Element]) -> None:
         """Renew or revoke the expiring nftables set element (the lease) that enables direct links."""
         elements_ = [] if self._is_stopping else elements_
         self._update_elements(as_batch([flush_set(NFPROTO_NETDEV, DIRECT.name, LEASE), *add_elements(elements_)]))

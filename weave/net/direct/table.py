@@ -129,7 +129,7 @@ def local_container_element(address: Packed, mac: Mac) -> Element:
     return _nft_element(f"local{_ip_version(address)}", address, value=mac)
 
 
-def expiring_enable_elements() -> list[Element]:
+def lease_elements() -> list[Element]:
     """Return the expiring set elements (the lease) that enable direct links while the router is running."""
     return [_nft_element(LEASE, protocol.to_bytes(2)) for protocol in ETH_P.values()]
 
@@ -152,7 +152,9 @@ def _egress_rules(inputs: DirectRuleInputs) -> Iterator[str]:
     indexes = " ".join(
         str(index) for index in (*(index for _, index in inputs.vxlan_devices), inputs.injection_ifindex)
     )
-    yield rule(f"{_probe_match(inputs.networks[0])} ether daddr vmap {{ {targets} }}", f"probes; ifindex {indexes}")
+    yield rule(
+        f"{_probe_packet_match(inputs.networks[0])} ether daddr vmap {{ {targets} }}", f"probes; ifindex {indexes}"
+    )
     yield f"meta protocol != @{LEASE} accept"
     yield f"{_NEIGHBOUR_DISCOVERY} accept"
     for network in inputs.networks:
@@ -167,7 +169,7 @@ def _ingress_rules(inputs: DirectRuleInputs) -> Iterator[str]:
     )
     yield f"iifname . ether saddr != {{ {peers} }} accept"
     yield (
-        f"{_probe_match(inputs.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {inputs.bridge_mac} "
+        f"{_probe_packet_match(inputs.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {inputs.bridge_mac} "
         f'fwd to "{INJECTOR}"'
     )
     for network in inputs.networks:
@@ -177,6 +179,6 @@ def _ingress_rules(inputs: DirectRuleInputs) -> Iterator[str]:
         yield f'{between} counter drop comment "to a container that is not on this host"'
 
 
-def _probe_match(network: IPNetwork) -> str:
+def _probe_packet_match(network: IPNetwork) -> str:
     family = IP[network.version]
     return f"{family} saddr {network.network_address} {family} daddr {network.broadcast_address}"

@@ -21,7 +21,7 @@ log = logging.getLogger("weave.net")
 ADVICE = "if the kernel has no nf_tables for bridges, start the router with --no-source-guard"
 
 
-class PortGuard:
+class AntiSpoofingTable:
     """Owns the anti-spoofing table `weave_ports`. If `enabled` is false, the table is deleted."""
 
     def __init__(self, kernel: Nftables, *, enabled: bool) -> None:
@@ -53,7 +53,7 @@ class PortGuard:
         self._enabled = False
         await self.table.apply()
 
-    def allow(self, port: GuardedPort) -> None:
+    def allow_source_ips(self, port: GuardedPort) -> None:
         """Add source IPs to a port's anti-spoofing entries. If the port's MAC changed, replace the entries."""
         known = self._ports.get(port.name)
         if known is not None and known.mac == port.mac:
@@ -65,14 +65,14 @@ class PortGuard:
         """Allow a port's source addresses. If the `with` block fails, roll back the entries of a new port or MAC."""
         before = self._ports.get(port.name)
         try:
-            self.allow(port)
+            self.allow_source_ips(port)
             yield
         except BaseException:
             if before is None or before.mac != port.mac:
                 self._set_port(port.name, before)
             raise
 
-    def revoke(self, name: str, addresses: Iterable[IPInterface] | None = None) -> None:
+    def revoke_source_addresses(self, name: str, addresses: Iterable[IPInterface] | None = None) -> None:
         """Stop accepting these source addresses from a bridge port. If `addresses` is None, drop all its packets."""
         known = self._ports.get(name)
         if known is not None:

@@ -24,12 +24,12 @@ from weave.nft.managed import ManagedTable
 from weave.nft.table import IP, Table
 
 
-def nftables_in(namespace: int | None) -> Nftables:
+def nftables_for_netns(namespace: int | None) -> Nftables:
     """Return the `Nftables` client for a network namespace; None means the namespace of this process."""
     return host_nftables() if namespace is None else Nftables(namespace, partial(run_in_netns, namespace))
 
 
-class Firewall:
+class WeaveFirewallTables:
     """Owns the nftables tables `weave` and `weave_nat`. After changing an attribute, call `table.apply`."""
 
     def __init__(self, config: DatapathConfig, kernel: Nftables) -> None:
@@ -55,7 +55,7 @@ class Firewall:
         self._config = config
         self._is_wiped = False
 
-    def adopt(self) -> None:
+    def adopt_existing_tables(self) -> None:
         """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
         kernel = self.table.kernel
         self.vteps = self._read_address_set(GUARD, VTEPS)

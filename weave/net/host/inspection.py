@@ -144,7 +144,7 @@ def underlay_mtu(netlink: Netlink, own_devices: Collection[str]) -> int:
     return uplink.underlay_mtu(links(netlink), addresses(netlink), _read_routes(netlink), own_devices)
 
 
-def largest_payload(netlink: Netlink, own_devices: Collection[str]) -> int:
+def max_udp_payload(netlink: Netlink, own_devices: Collection[str]) -> int:
     """Return the size of the largest UDP payload that leaves this host without fragmentation."""
     return underlay_mtu(netlink, own_devices) - limits.UDP_OVERHEAD
 

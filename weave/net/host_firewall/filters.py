@@ -102,7 +102,7 @@ class NftFilter:
 
 
 @dataclass(frozen=True, slots=True)
-class LegacyFilter:
+class IptablesLegacyFilter:
     """The iptables-legacy filter table of one IP version."""
 
     version: int
@@ -141,7 +141,7 @@ async def _run(command: Sequence[str], stdin: str, namespace: int | None) -> str
     return done.stdout.decode(errors="replace")
 
 
-def legacy_fingerprints(namespace: int | None) -> Mapping[int, bytes]:
+def iptables_legacy_fingerprints(namespace: int | None) -> Mapping[int, bytes]:
     """Return a fingerprint of each iptables-legacy filter table. Most rule changes alter the fingerprint.
 
     The kernel sends no notifications for these tables. An unused table is not read, because that would create it.

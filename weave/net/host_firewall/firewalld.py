@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from weave.addresses import IPNetwork
 from weave.errors import EnvironmentFailure
-from weave.net.model import OpenPort
+from weave.net.model import RequiredInboundPort
 
 MARK = "Written by the weave router; `weave reset` removes it."
 ZONE = "zones/weave.xml"
@@ -38,7 +38,7 @@ _POLICY = '<policy target="CONTINUE" priority="100">'
 
 
 def desired_xml_files(
-    bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort], *, has_zone: bool
+    bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[RequiredInboundPort], *, has_zone: bool
 ) -> dict[str, str]:
     """Return the desired contents of weave's firewalld zone and policy files, keyed by relative path.
 
@@ -46,8 +46,8 @@ def desired_xml_files(
     """
     ports = tuple(ports)
     subnets = sorted(exposed, key=lambda subnet: (subnet.version, subnet))
-    inside = [port for port in ports if port.is_for_containers]
-    outside = [port for port in ports if not port.is_for_containers]
+    inside = [port for port in ports if port.is_used_by_containers]
+    outside = [port for port in ports if not port.is_used_by_containers]
     files = {
         ZONE: _xml_file(
             "<zone>",
@@ -163,7 +163,7 @@ def _zone_pair_xml(source: str, destination: str) -> Iterator[str]:
     yield f'<egress-zone name="{destination}"/>'
 
 
-def _port_xml(port: OpenPort) -> str:
+def _port_xml(port: RequiredInboundPort) -> str:
     if port.port:
         return f'<port port="{port.port}" protocol="{port.protocol}"/>'
     return f'<protocol value="{port.protocol}"/>'

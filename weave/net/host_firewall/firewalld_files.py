@@ -29,7 +29,7 @@ from weave.net.host_firewall.firewalld import (
     weave_networks_of_podman,
 )
 from weave.net.limits import SLOW_PROGRAM_DEADLINE_S
-from weave.net.model import OpenPort
+from weave.net.model import RequiredInboundPort
 from weave.system.commands import first_line, run_program
 
 log = logging.getLogger("weave.net")
@@ -63,7 +63,7 @@ class Firewalld:
         self._is_loaded: bool | None = None
         """Whether firewalld has loaded the current contents of weave's files; None if unknown, as after a start."""
 
-    async def reconcile(self, bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[OpenPort]) -> bool:
+    async def reconcile(self, bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[RequiredInboundPort]) -> bool:
         """Put the bridge into a zone, and allow weave's traffic; return whether any file had to be changed."""
         others = [
             path.read_text(errors="replace")
@@ -109,7 +109,7 @@ class Firewalld:
         running |= await self._direct_rules_and_ipsets()
         if any(running[name] for name in _OTHERS) or any(map(any, map(self._directory.glob, _FILES_OF_OTHERS))):
             permanent |= await self._direct_rules_and_ipsets("--permanent")
-        networks = await self._podman_networks()
+        networks = await self._inspect_podman_networks()
         weave_networks = weave_networks_of_podman(networks)
         lost = runtime_only_settings(running, permanent, subnets_of_podman(networks))
         if lost:
@@ -194,7 +194,7 @@ class Firewalld:
             )
         return done.stdout.decode(errors="replace")
 
-    async def _podman_networks(self) -> str:
+    async def _inspect_podman_networks(self) -> str:
         """Return the output of `podman network inspect` for all networks; empty without Podman."""
         if not shutil.which("podman"):
             return ""

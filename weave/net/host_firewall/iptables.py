@@ -12,7 +12,7 @@ from weave.net.host_firewall.rules import (
     DROP,
     WEAVE_CHAINS,
     AddJump,
-    DropOrJump,
+    DropOrJumpRule,
     Edit,
     FilterTable,
     HostRule,
@@ -47,7 +47,7 @@ def read_table(saved: str) -> FilterTable:
         match = _TARGET.search(rule)
         if match and (match["target"] in policies or match["target"] in _DROPPING):
             target = DROP if match["target"] in _DROPPING else match["target"]
-            steps.append(DropOrJump(chain, len(rules[chain]), target, match["for_all"] is not None))
+            steps.append(DropOrJumpRule(chain, len(rules[chain]), target, match["for_all"] is not None))
     bases: dict[str, tuple[NetfilterHook, bool]] = {
         hook.value: (hook, hook is NetfilterHook.FORWARD or policies[hook.value] == DROP)
         for hook in NetfilterHook

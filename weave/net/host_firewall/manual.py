@@ -6,10 +6,10 @@ from itertools import chain
 from weave.addresses import IPNetwork
 from weave.net.host_firewall import iptables
 from weave.net.host_firewall.rules import forwarding_rules, input_rules
-from weave.net.model import OpenPort
+from weave.net.model import RequiredInboundPort
 
 
-def manual_instructions(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> str:
+def manual_firewall_instructions(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[RequiredInboundPort]) -> str:
     """Return instructions for adding weave's firewall rules by hand with iptables, ufw or firewalld."""
     return "\n".join(
         [
@@ -32,7 +32,7 @@ def _indent_lines(lines: Iterable[str]) -> Iterator[str]:
     return (f"    {line}" for line in lines)
 
 
-def _iptables_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> Iterator[str]:
+def _iptables_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[RequiredInboundPort]) -> Iterator[str]:
     """Yield the iptables commands in reverse rule order, because each command inserts at the top of the chain."""
     for rule in reversed(input_rules(bridge, ports)):
         if rule.verdict == "accept":
@@ -43,9 +43,9 @@ def _iptables_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence
         yield f"{program} -I FORWARD {iptables.rule_to_options(rule)}{note}"
 
 
-def _ufw_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> Iterator[str]:
+def _ufw_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[RequiredInboundPort]) -> Iterator[str]:
     for allowed in ports:
-        where = f"in on {bridge} " if allowed.is_for_containers else ""
+        where = f"in on {bridge} " if allowed.is_used_by_containers else ""
         port = f"port {allowed.port} " if allowed.port else ""
         yield f"ufw allow {where}to any {port}proto {allowed.protocol}"
     yield f"ufw route allow in on {bridge} out on {bridge}"
@@ -54,16 +54,18 @@ def _ufw_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[Open
         yield f"ufw route allow out on {bridge} to {subnet}    (exposed)"
 
 
-def _firewalld_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[OpenPort]) -> Iterator[str]:
+def _firewalld_commands(
+    bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[RequiredInboundPort]
+) -> Iterator[str]:
     yield "firewall-cmd --permanent --new-zone=containers"
     yield f"firewall-cmd --permanent --zone=containers --add-forward --add-interface={bridge}"
     yield from (
         f"firewall-cmd --permanent --zone=containers {_add_port_option(port)}"
         for port in ports
-        if port.is_for_containers
+        if port.is_used_by_containers
     )
     yield from _policy_commands(
-        "mesh", "ANY", "HOST", [_add_port_option(port) for port in ports if not port.is_for_containers]
+        "mesh", "ANY", "HOST", [_add_port_option(port) for port in ports if not port.is_used_by_containers]
     )
     for name, source, destination, end in (
         ("containers-out", "containers", "ANY", "source"),
@@ -82,5 +84,5 @@ def _policy_commands(name: str, source: str, destination: str, rules: Iterable[s
     yield from (f"firewall-cmd --permanent --policy={name} {option}" for option in chain(zones, rules))
 
 
-def _add_port_option(port: OpenPort) -> str:
+def _add_port_option(port: RequiredInboundPort) -> str:
     return f"--add-port={port.port}/{port.protocol}" if port.port else f"--add-protocol={port.protocol}"

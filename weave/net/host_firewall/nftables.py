@@ -18,7 +18,7 @@ from weave.net.host_firewall.rules import (
     DROP,
     WEAVE_CHAINS,
     AddJump,
-    DropOrJump,
+    DropOrJumpRule,
     Edit,
     FilterTable,
     HostRule,
@@ -46,8 +46,8 @@ def tables_that_may_drop(listing: Json) -> list[TableName]:
     return sorted(
         {
             _table_of(chain)
-            for chain in _foreign_chains(listing)
-            if chain["name"] in WEAVE_CHAINS or (_filter_hook_of(chain) is not None and _may_drop(chain))
+            for chain in _third_party_chains(listing)
+            if chain["name"] in WEAVE_CHAINS or (_filter_hook_of(chain) is not None and _may_have_drop_policy(chain))
         }
     )
 
@@ -59,7 +59,7 @@ def is_iptables_nft(table_name: TableName, listing: Json) -> bool:
         and table_name.family in ("ip", "ip6")
         and any(
             _table_of(chain) == table_name and chain["name"] in NetfilterHook.__members__
-            for chain in _foreign_chains(listing)
+            for chain in _third_party_chains(listing)
         )
     )
 
@@ -70,7 +70,7 @@ def accepting_base_chains(listing: Json) -> list[tuple[TableName, str]]:
     return sorted(
         {
             (_table_of(chain), chain["name"])
-            for chain in _foreign_chains(listing)
+            for chain in _third_party_chains(listing)
             if _filter_hook_of(chain) is not None and _table_of(chain) not in known
         }
     )
@@ -99,13 +99,13 @@ def read_table(listing: Json) -> FilterTable:
     rules = _objects_of_kind(listing, "rule")
     table = next((table["handle"] for table in _objects_of_kind(listing, "table")), 0)
     steps = [
-        DropOrJump(rule["chain"], rule["handle"], *target)
+        DropOrJumpRule(rule["chain"], rule["handle"], *target)
         for rule in rules
         for target in [_rule_target(rule["expr"])]
         if target is not None
     ]
     bases = {
-        chain["name"]: (hook, _may_drop(chain))
+        chain["name"]: (hook, _may_have_drop_policy(chain))
         for chain in chains
         for hook in [_filter_hook_of(chain)]
         if hook is not None
@@ -121,7 +121,7 @@ def read_table(listing: Json) -> FilterTable:
     )
 
 
-def _foreign_chains(listing: Json) -> list[Mapping[str, Any]]:
+def _third_party_chains(listing: Json) -> list[Mapping[str, Any]]:
     return [
         chain
         for chain in _objects_of_kind(listing, "chain")
@@ -140,7 +140,7 @@ def _filter_hook_of(chain: Mapping[str, Any]) -> NetfilterHook | None:
     return next((hook for hook in NetfilterHook if chain.get("hook") == hook.value.lower()), None)
 
 
-def _may_drop(chain: Mapping[str, Any]) -> bool:
+def _may_have_drop_policy(chain: Mapping[str, Any]) -> bool:
     """Return whether a chain has the policy `drop`, or is a FORWARD chain whose policy Docker may set to `drop`."""
     return chain.get("policy") == "drop" or chain["name"] == NetfilterHook.FORWARD.value
 

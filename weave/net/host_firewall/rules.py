@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from weave.addresses import IPNetwork
-from weave.net.model import OpenPort
+from weave.net.model import RequiredInboundPort
 
 
 class NetfilterHook(Enum):
@@ -71,7 +71,7 @@ class HostRule:
 
 
 @dataclass(frozen=True, slots=True)
-class DropOrJump:
+class DropOrJumpRule:
     """A rule that drops packets or jumps to another chain."""
 
     chain: str
@@ -89,18 +89,18 @@ class FilterTable:
 
     base_chains: Mapping[str, tuple[NetfilterHook, bool]]
     """The base chains, each with its hook, and whether its policy drops packets or may do so later."""
-    drops_and_jumps: tuple[DropOrJump, ...]
+    drops_and_jumps: tuple[DropOrJumpRule, ...]
     """The drops and jumps, in their order within each chain."""
     weave_chains: Mapping[str, tuple[str, ...]]
     """weave's chains in the table, each with the texts or the handles of its rules."""
 
-    def jumps_to_weave(self, hook: NetfilterHook) -> tuple[DropOrJump, ...]:
+    def jumps_to_weave(self, hook: NetfilterHook) -> tuple[DropOrJumpRule, ...]:
         """Return the rules that jump to weave's chain."""
         return tuple(step for step in self.drops_and_jumps if step.target == hook.weave_chain)
 
 
 @dataclass(frozen=True, slots=True)
-class WrittenRules:
+class LastWrittenRules:
     """The firewall rules that the router last wrote for a netfilter hook, and how the kernel listed them afterwards."""
 
     rules: tuple[HostRule, ...]
@@ -118,10 +118,10 @@ class ReplaceChainRules:
 
 @dataclass(frozen=True, slots=True)
 class AddJump:
-    """Insert a jump to one of weave's chains before the rule `before_rule`; append the jump if `before_rule` is 0."""
+    """Insert a jump to one of weave's chains before the rule `before_rule_id`, or append it if that ID is 0."""
 
     chain: str
-    before_rule: int
+    before_rule_id: int
     target: str
 
 
@@ -129,7 +129,7 @@ class AddJump:
 class RemoveJump:
     """Remove a jump to one of weave's chains."""
 
-    jump: DropOrJump
+    jump: DropOrJumpRule
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +164,7 @@ def forwarding_rules(bridge: str, exposed: Iterable[IPNetwork], segments: Iterab
     )
 
 
-def input_rules(bridge: str, ports: Iterable[OpenPort]) -> tuple[HostRule, ...]:
+def input_rules(bridge: str, ports: Iterable[RequiredInboundPort]) -> tuple[HostRule, ...]:
     """Return the rules that allow inbound connections to these host ports."""
     ports = tuple(ports)
     if not ports:
@@ -173,10 +173,14 @@ def input_rules(bridge: str, ports: Iterable[OpenPort]) -> tuple[HostRule, ...]:
         *(
             HostRule("accept", in_device=bridge, protocol=port.protocol, port=port.port)
             for port in ports
-            if port.is_for_containers
+            if port.is_used_by_containers
         ),
         HostRule("return", in_device=bridge),
-        *(HostRule("accept", protocol=port.protocol, port=port.port) for port in ports if not port.is_for_containers),
+        *(
+            HostRule("accept", protocol=port.protocol, port=port.port)
+            for port in ports
+            if not port.is_used_by_containers
+        ),
     )
 
 
@@ -227,7 +231,7 @@ def _find_drop_all_rules(table: FilterTable, chain: str, callers: Mapping[str, i
 
 
 def plan_edits(
-    table: FilterTable, hook: NetfilterHook, desired: tuple[HostRule, ...], written: WrittenRules | None
+    table: FilterTable, hook: NetfilterHook, desired: tuple[HostRule, ...], written: LastWrittenRules | None
 ) -> list[Edit]:
     """Return the edits that give a table the desired rules for a hook.
 
@@ -240,7 +244,7 @@ def plan_edits(
     drops = default_drop_chains(table, hook) if desired else {}
     listed = table.weave_chains.get(hook.weave_chain)
     edits: list[Edit] = []
-    if drops and (listed is None or written != WrittenRules(desired, listed)):
+    if drops and (listed is None or written != LastWrittenRules(desired, listed)):
         edits.append(ReplaceChainRules(hook.weave_chain, desired))
     # From the last to the first, because iptables identifies rules by number, and a removal changes the later numbers.
     stale = [jump for jump in jumps if jump.chain not in drops]

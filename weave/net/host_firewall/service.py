@@ -15,12 +15,17 @@ from weave.errors import EnvironmentFailure, FirewallNotCleaned
 from weave.logs import fields
 from weave.net.host import inspection
 from weave.net.host_firewall import nftables
-from weave.net.host_firewall.filters import HostFilterBackend, LegacyFilter, NftFilter, legacy_fingerprints
+from weave.net.host_firewall.filters import (
+    HostFilterBackend,
+    IptablesLegacyFilter,
+    NftFilter,
+    iptables_legacy_fingerprints,
+)
 from weave.net.host_firewall.firewalld_files import Firewalld
 from weave.net.host_firewall.rules import (
     HostRule,
+    LastWrittenRules,
     NetfilterHook,
-    WrittenRules,
     always_traversed_chains,
     forwarding_rules,
     input_rules,
@@ -55,16 +60,16 @@ class HostFirewall:
         self._namespace = namespace
         self._repairs = repairs
         self._exposed: frozenset[IPNetwork] | None = None
-        """None until the first `expose`, so that the rules of the previous router process stay."""
-        self._written: dict[tuple[str, NetfilterHook], WrittenRules] = {}
+        """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
+        self._written: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
         """The router's last write to each table."""
         self._failures: dict[str, str] = {}
         """The failures that have been logged, by table."""
         self._firewalld = Firewalld(namespace)
-        self._legacy = legacy_fingerprints(namespace)
+        self._legacy = iptables_legacy_fingerprints(namespace)
         self._lock = trio.Lock()
 
-    async def expose(self, subnets: frozenset[IPNetwork]) -> None:
+    async def set_exposed_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Set the container subnets that external hosts may reach through this host."""
         if subnets != self._exposed:
             self._exposed = subnets
@@ -99,7 +104,7 @@ class HostFirewall:
 
     def has_iptables_legacy_changed(self) -> bool:
         """Return whether an iptables-legacy table has changed since it was last read."""
-        return legacy_fingerprints(self._namespace) != self._legacy
+        return iptables_legacy_fingerprints(self._namespace) != self._legacy
 
     @property
     def has_failed(self) -> bool:
@@ -108,8 +113,10 @@ class HostFirewall:
 
     async def _apply_rules(self, rules: Rules) -> None:
         async with self._lock:
-            self._legacy = legacy_fingerprints(self._namespace)
-            filters: list[HostFilterBackend] = [LegacyFilter(version, self._namespace) for version in self._legacy]
+            self._legacy = iptables_legacy_fingerprints(self._namespace)
+            filters: list[HostFilterBackend] = [
+                IptablesLegacyFilter(version, self._namespace) for version in self._legacy
+            ]
             deciding: set[str] = set()
             with self._catch_and_log_failure("nftables"):
                 listing = await nft.list_chains_json(self._namespace)
@@ -180,7 +187,7 @@ class HostFirewall:
                 )
             actual = await table.read()
         self._written |= {
-            (str(table), hook): WrittenRules(desired[hook], actual.weave_chains.get(hook.weave_chain))
+            (str(table), hook): LastWrittenRules(desired[hook], actual.weave_chains.get(hook.weave_chain))
             for hook in NetfilterHook
         }
         return always_traversed_chains(actual)

@@ -22,7 +22,7 @@ from weave.netlink import constants as nl
 from weave.netlink import listener, xfrm
 from weave.netlink.codec import Message, split_datagram
 from weave.netlink.connection import RECEIVE_BYTES, Netlink, NetlinkFailure
-from weave.netlink.xfrm import Association, AssociationState, PolicySelector, PolicyState, SaAcquire, SaExpired
+from weave.netlink.xfrm import AssociationState, PolicySelector, PolicyState, SaAcquire, SaExpired, SecurityAssociation
 
 log = logging.getLogger("weave.net")
 
@@ -39,7 +39,7 @@ class Ipsec:
         """Close the netlink socket. The IPsec SAs and XFRM policies stay in effect."""
         self._netlink.close()
 
-    def install_association(self, association: Association) -> None:
+    def install_association(self, association: SecurityAssociation) -> None:
         """Install an IPsec SA."""
         self._netlink.run(
             [xfrm.add_association(association)], f"install an ESP association to {association.destination}"
@@ -114,7 +114,7 @@ async def listen(monitor: socket.socket, handle: Callable[[SaExpired | SaAcquire
         try:
             for reply in split_datagram(monitor.recv(RECEIVE_BYTES)):
                 if reply.kind == xfrm.XFRM_MSG_EXPIRE:
-                    handle(xfrm.read_expire(reply.body))
+                    handle(xfrm.read_sa_expiry(reply.body))
                 elif reply.kind == xfrm.XFRM_MSG_ACQUIRE:
                     handle(xfrm.read_acquire(reply.body))
         except OSError as exc:

@@ -31,21 +31,21 @@ from weave.net.sleeve.protocol.wire import (
     HEADER_BYTES,
     TAG_BYTES,
     Address,
-    AddressHint,
     Control,
     DatagramType,
     DropReason,
-    Echo,
     Key,
     Nack,
+    PeerAddressHint,
     PeerAddressRequest,
     Probe,
+    ProbeReply,
     SleeveError,
     decode_control,
     encode_control,
-    relay_of,
+    relay_name_of,
 )
-from weave.net.sleeve.relaying import RelayRouter
+from weave.net.sleeve.relaying import SleeveRelayRouter
 from weave.net.sleeve.trials import PathQualityProber, direct_addresses
 from weave.noise.keys import KeyPair
 
@@ -65,7 +65,7 @@ class SleeveCore:
         self.incomplete: dict[int, ReceiveState] = {}
         """The sessions that wait for fragments or for a missing frame batch. `Receiver` also adds sessions."""
         self.peers: dict[str, Peer] = {}
-        self.relaying = RelayRouter(Key(static.public), self.peers, self.refused)
+        self.relaying = SleeveRelayRouter(Key(static.public), self.peers, self.refused)
         """The relaying state, both for local traffic and for traffic forwarded for other peers."""
         self.idle = IdleLinks(
             Key(static.public), self.peers, self.relaying, self.refused, self.send, self.schedule_timer
@@ -158,7 +158,7 @@ class SleeveCore:
         receive_state.recovery.record_arrival(counter, previous_highest, now)
         if counter > previous_highest + 1:
             self.incomplete[receive_state.session.local] = receive_state
-        self._record_authenticated_datagram(receive_state, address, now, is_newest=counter > previous_highest)
+        self._on_authenticated_datagram(receive_state, address, now, is_newest=counter > previous_highest)
 
     # -- time ---------------------------------------------------------------------------------------------------
 
@@ -219,7 +219,7 @@ class SleeveCore:
             if batches:
                 self._send_control(receive_state.peer, Nack(tuple(batches)), receive_state)
 
-    def deadline(self) -> float:
+    def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
         due = self._timers[0][0] if self._timers else FAR
         if not self.incomplete:
@@ -264,11 +264,11 @@ class SleeveCore:
         number = matching_key_index(self._tag_keys, signed, first)
         if number is None:
             raise SleeveError(DropReason.INITIATION_MAC)
-        match self._limiter.decide(signed + first, first, second, address, now):
+        match self._limiter.evaluate_initiation(signed + first, first, second, address, now):
             case Verdict.REFUSE:
                 raise SleeveError(DropReason.INITIATION_REPLAYED_OR_RATE_LIMITED)
             case Verdict.COOKIE:
-                if relay_of(address) is None:
+                if relay_name_of(address) is None:
                     reply = self._limiter.cookie_reply(self._tag_keys[number], first, sender, address, now)
                     self.effects.append(SendDatagram(reply, address))
             case Verdict.SERVE:
@@ -281,10 +281,10 @@ class SleeveCore:
         peer = self._by_key.get(opened.initiator)
         if peer is None:
             raise SleeveError(DropReason.INITIATION_FROM_UNKNOWN_PEER)
-        response, session = handshake.respond(opened, psk, local_index=self._new_session_index(), now=now)
+        response, session = handshake.respond_to_initiation(opened, psk, local_index=self._new_session_index(), now=now)
         self._drop_session(peer.add_pending_session(self._add_session(peer, session)))
         self.send(peer, response, address)
-        if not peer.is_established and address not in peer.address_hints and relay_of(address) is None:
+        if not peer.is_established and address not in peer.address_hints and relay_name_of(address) is None:
             peer.address_hints = (address, *peer.address_hints)[: limits.MAX_HINTS]
         self.schedule_timer(peer, now)
 
@@ -367,16 +367,16 @@ class SleeveCore:
             raise SleeveError(DropReason.UNKNOWN_SESSION)
         body, is_newest = receive_state.session.decrypt_control(data)
         message = decode_control(body)
-        if isinstance(message, Probe | Echo) and message.is_quality_probe:
+        if isinstance(message, Probe | ProbeReply) and message.is_quality_probe:
             self._handle_quality_probe(receive_state, message, len(data), address, now)
             return
-        self._record_authenticated_datagram(receive_state, address, now, is_newest=is_newest)
+        self._on_authenticated_datagram(receive_state, address, now, is_newest=is_newest)
         if message is not None:
             self._handle_message(receive_state, message, len(data), address, now)
         self.schedule_timer(receive_state.peer, now)
 
     def _handle_quality_probe(
-        self, receive_state: ReceiveState, message: Probe | Echo, size: int, address: Address, now: float
+        self, receive_state: ReceiveState, message: Probe | ProbeReply, size: int, address: Address, now: float
     ) -> None:
         """Answer a path-quality probe or an idle request, or record its reply. The active path does not change."""
         peer = receive_state.peer
@@ -386,10 +386,10 @@ class SleeveCore:
             peer.current = None
             self._forget_initiations(peer)
             self._trials.forget(peer)
-        if isinstance(message, Echo):
+        if isinstance(message, ProbeReply):
             self._trials.record_reply(peer, message, now)
         elif receive_state not in peer.pending:
-            echo = Echo(size, message.number, None, is_quality_probe=True, has_idle_flag=is_idle)
+            echo = ProbeReply(size, message.number, None, is_quality_probe=True, has_idle_flag=is_idle)
             self.send(peer, receive_state.session.encrypt_control(encode_control(echo)), address)
 
     def _handle_message(
@@ -402,20 +402,20 @@ class SleeveCore:
                 receive_state.reassembly.announced_count = max(
                     receive_state.reassembly.announced_count, message.batches_sent
                 )
-                seen_at = None if relay_of(address) is not None else address
-                self._send_control(peer, Echo(size, message.number, seen_at), receive_state)
-            case Echo():
+                seen_at = None if relay_name_of(address) is not None else address
+                self._send_control(peer, ProbeReply(size, message.number, seen_at), receive_state)
+            case ProbeReply():
                 self._handle_echo(peer, message, now)
             case Nack(batches):
                 self.effects.append(RetransmitBatches(peer, receive_state.session.remote, batches, address))
             case PeerAddressRequest(key):
                 self._start_hole_punching(peer, key, receive_state)
-            case AddressHint(key, location):
+            case PeerAddressHint(key, location):
                 self._handle_address_hint(key, location, now)
             case other:
                 assert_never(other)
 
-    def _handle_echo(self, peer: Peer, echo: Echo, now: float) -> None:
+    def _handle_echo(self, peer: Peer, echo: ProbeReply, now: float) -> None:
         peer.supports_trials = echo.supports_quality_probes
         peer.probes.record_echo(echo.number, now)
         peer.mtu_search.record_success(echo.size)
@@ -427,8 +427,8 @@ class SleeveCore:
             return
         assert target.address is not None, "an established peer has an address"
         assert requester.address is not None, "an established peer has an address"
-        self._send_control(requester, AddressHint(key, target.address), receive_state)
-        self._send_control(target, AddressHint(requester.config.key, requester.address))
+        self._send_control(requester, PeerAddressHint(key, target.address), receive_state)
+        self._send_control(target, PeerAddressHint(requester.config.key, requester.address))
 
     def _handle_address_hint(self, key: Key, location: Address, now: float) -> None:
         peer = self._by_key.get(key)
@@ -477,7 +477,7 @@ class SleeveCore:
 
     # -- helpers -------------------------------------------------------------------------------------------------
 
-    def _record_authenticated_datagram(
+    def _on_authenticated_datagram(
         self, receive_state: ReceiveState, address: Address, now: float, *, is_newest: bool
     ) -> None:
         peer = receive_state.peer
@@ -488,7 +488,7 @@ class SleeveCore:
             self._send_probe(peer, now)
             return
         # Only the current session may change the path: delayed datagrams of an older one must not switch it back.
-        may_roam = receive_state is peer.current or (peer.relay is None and relay_of(address) is None)
+        may_roam = receive_state is peer.current or (peer.relay is None and relay_name_of(address) is None)
         if peer.record_datagram_received(address, now, is_newest=is_newest and may_roam):
             self.relaying.record_peer_address(address, peer)
             self.effects.append(PathEvent(peer.config.name, "moved", address))

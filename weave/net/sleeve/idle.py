@@ -17,8 +17,8 @@ from collections.abc import Callable, Mapping
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.peer import Peer, ReceiveState
-from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_address, relay_of
-from weave.net.sleeve.relaying import RelayRouter
+from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_address, relay_name_of
+from weave.net.sleeve.relaying import SleeveRelayRouter
 
 QUEUE_FULL = "frames dropped: the queue of a waking link is full"
 WAKE_FAILED = "frames dropped: an idle link did not wake"
@@ -31,7 +31,7 @@ class IdleLinks:
         self,
         own_key: Key,
         peers: Mapping[str, Peer],
-        relaying: RelayRouter,
+        relaying: SleeveRelayRouter,
         refused: Counter[str],
         send: Callable[[Peer, bytes, Address], None],
         schedule: Callable[[Peer, float], None],
@@ -61,7 +61,7 @@ class IdleLinks:
     def handle_idle_request(self, receive_state: ReceiveState, address: Address, now: float) -> bool:
         """Handle an idle request or its confirmation from `address`; return whether the link is now idle."""
         peer = receive_state.peer
-        relay = relay_of(address)
+        relay = relay_name_of(address)
         if relay is None or relay not in self._relaying.rendezvous_relays():
             return False
         if not peer.is_idle and not (receive_state is peer.current and self._is_link_unused(peer, now)):

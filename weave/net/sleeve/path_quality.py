@@ -51,12 +51,12 @@ class _ProbePair:
         self.rtts: list[float | None] = [None, None]
 
 
-def _lost_only_on_path_predicate(path: PathKind) -> Callable[[tuple[float | None, float | None]], bool]:
+def _one_path_loss_filter(path: PathKind) -> Callable[[tuple[float | None, float | None]], bool]:
     """Return a predicate on two simultaneous probes, one per path: true if only the probe on `path` was lost."""
     return lambda pair: pair[path] is None and pair[1 - path] is not None
 
 
-class PathComparison:
+class DirectOrRelaySelector:
     """Compares the direct and the relayed path to one peer, and tracks which path is active."""
 
     __slots__ = (
@@ -214,7 +214,7 @@ class PathComparison:
         if len(self._pairs) < self._needed:
             return False
         latest = list(self._pairs)[-self._needed :]
-        direct, through = (sum(map(_lost_only_on_path_predicate(path), latest)) for path in PathKind)
+        direct, through = (sum(map(_one_path_loss_filter(path), latest)) for path in PathKind)
         spare = limits.RETURN_LOST if self._needed == limits.RETURN_TRIALS else 0
         return direct <= through + spare and self._has_similar_rtt(self._needed)
 
@@ -228,7 +228,7 @@ class PathComparison:
         return count == limits.TRIALS_KEPT and bool(is_degraded) and through > limits.RETURN_LOST
 
     def _count_lossy_windows(self, path: PathKind) -> int:
-        latest = list(map(_lost_only_on_path_predicate(path), reversed(self._pairs)))
+        latest = list(map(_one_path_loss_filter(path), reversed(self._pairs)))
         return sum(any(latest[at : at + limits.TRIALS_SPAN]) for at in range(0, len(latest), limits.TRIALS_SPAN))
 
     def _is_direct_recovering(self) -> bool:
@@ -261,7 +261,7 @@ class PathComparison:
         return sum(pair[path] is None for pair in self._pairs)
 
     def _count_losses_only_on_path(self, path: PathKind) -> int:
-        return sum(map(_lost_only_on_path_predicate(path), self._pairs))
+        return sum(map(_one_path_loss_filter(path), self._pairs))
 
     def _min_rtt_s(self, path: PathKind, count: int) -> float | None:
         """Return a path's lowest RTT in its last `count` probes; None if all those probes were lost."""

@@ -15,13 +15,13 @@ from collections.abc import Iterable
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerConfig, PeerStatus
-from weave.net.sleeve.path_quality import FAR, NEVER, PathComparison, PathKind
+from weave.net.sleeve.path_quality import FAR, NEVER, DirectOrRelaySelector, PathKind
 from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
 from weave.net.sleeve.protocol.handshake import Initiation
-from weave.net.sleeve.protocol.reassembly import Reassembly
+from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
 from weave.net.sleeve.protocol.session import SleeveSession
-from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, relay_id_of, relay_of
+from weave.net.sleeve.protocol.wire import RELAY_BYTES, Address, relay_id_of, relay_name_of
 
 
 class ReorderBuffer:
@@ -75,7 +75,7 @@ class ReceiveState:
     def __init__(self, peer: "Peer", session: SleeveSession) -> None:
         self.peer = peer
         self.session = session
-        self.reassembly = Reassembly(session.replay_window)
+        self.reassembly = BatchReassembler(session.replay_window)
         self.recovery = LossRecovery(session.replay_window, self.reassembly)
         self.reorder_buffer = ReorderBuffer()
 
@@ -147,7 +147,7 @@ class Peer:
         self.probes = ProbeStats()
         self._max_payload = max_payload
         self.mtu_search = PathMtuSearch(max_payload)
-        self.comparison = PathComparison()
+        self.comparison = DirectOrRelaySelector()
         self.supports_trials = False
         """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
         self.trial_at = FAR
@@ -182,7 +182,7 @@ class Peer:
     @property
     def relay(self) -> str | None:
         """Return this peer's relay; None if this peer is directly reachable or unreachable."""
-        return None if self.address is None else relay_of(self.address)
+        return None if self.address is None else relay_name_of(self.address)
 
     def receive_states(self) -> list[ReceiveState]:
         """Return the receive state of the current, previous and pending sessions."""

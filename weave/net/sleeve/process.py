@@ -22,12 +22,12 @@ from weave.net.sleeve.control.messages import (
     Keys,
     MacUpdate,
     Message,
-    PeerList,
+    PeerListChunk,
     ProcessInfo,
     Quit,
     SleeveStatus,
+    build_peer_list_messages,
     macs_messages,
-    peers_messages,
 )
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import PathEvent, RetransmitBatches, SendDatagram, SendQueuedBatches
@@ -94,7 +94,7 @@ class SleeveProcess:
     def _next_deadline(self) -> float:
         deadline = self._control_at
         if self._core is not None:
-            deadline = min(deadline, self._core.deadline())
+            deadline = min(deadline, self._core.next_tick_at())
             for receiver in self._receivers.values():
                 deadline = min(deadline, receiver.partial_deadline)
         return deadline
@@ -127,7 +127,7 @@ class SleeveProcess:
     # -- frames -------------------------------------------------------------------------------------------------
 
     def _run_timers(self, core: SleeveCore, now: float) -> None:
-        if core.deadline() <= now:
+        if core.next_tick_at() <= now:
             core.tick(now)
             self._release_reordered_batches(core, now)
         for receiver in self._receivers.values():
@@ -187,7 +187,7 @@ class SleeveProcess:
         match message:
             case Keys(static, psks):
                 self._set_keys(static, psks)
-            case PeerList(peers, is_all):
+            case PeerListChunk(peers, is_all):
                 self._peers += peers
                 if is_all:
                     complete = self._peers
@@ -246,7 +246,7 @@ class SleeveProcess:
         """Return the messages for a router that connects: the current configuration, then the version and pid."""
         peers = [] if self._core is None else [peer.config for peer in self._core.peers.values()]
         return [
-            *peers_messages(peers),
+            *build_peer_list_messages(peers),
             *macs_messages(self._macs, replaces_all=True),
             ProcessInfo(VERSION, os.getpid()),
         ]

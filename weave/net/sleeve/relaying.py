@@ -19,14 +19,14 @@ from weave.net.sleeve.protocol.wire import (
     Key,
     relay_address,
     relay_id_of,
-    relay_of,
+    relay_name_of,
 )
 
 LOSSY = 0.05
 """A relay that loses more than this share of its probes is tried last."""
 
 
-class RelayRouter:
+class SleeveRelayRouter:
     """Finds a peer by its UDP address or by its id in a relay header, and routes relayed datagrams."""
 
     def __init__(self, own_key: Key, peers: Mapping[str, Peer], refused: Counter[str]) -> None:
@@ -56,7 +56,7 @@ class RelayRouter:
 
         Return None if the relay is unreachable.
         """
-        name = relay_of(address)
+        name = relay_name_of(address)
         if name is None:
             return SendDatagram(datagram, address)
         route = self.route_via(name, peer)
@@ -79,7 +79,7 @@ class RelayRouter:
         where = self.route(data, address)
         if where is None:
             return None
-        if relay_of(where) is not None:
+        if relay_name_of(where) is not None:
             return data[RELAY_BYTES:], where
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
         return SendDatagram(RELAY_HEAD.pack(DatagramType.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
@@ -153,7 +153,7 @@ class RelayRouter:
         """
         if peer.is_waking:
             relays = list(map(relay_address, self.candidate_relays(peer)))
-            direct = [address for address in peer.candidate_addresses() if relay_of(address) is None]
+            direct = [address for address in peer.candidate_addresses() if relay_name_of(address) is None]
             return relays if relays and peer.attempts % 2 else [*direct, *relays]
         if peer.address is not None and peer.relay is not None and peer.probes.consecutive_losses < limits.PROBES_LOST:
             return [peer.address]

@@ -81,10 +81,10 @@ def main(argv: Sequence[str] | None = None) -> int:
             raise LocalError("weave-sleeve needs root to open the TAP device; run it with sudo")
         listen = parse_address(args.host) if args.host else None
         while True:
-            while not should_start(args.socket, config.sleeve):
+            while not should_start_sleeve(args.socket, config.sleeve):
                 time.sleep(POLL_INTERVAL_S)
             with Netlink() as netlink:
-                max_payload = inspection.largest_payload(netlink, config.devices)
+                max_payload = inspection.max_udp_payload(netlink, config.devices)
             run(sleeve_command(args.socket, config.sleeve, listen, args.port, max_payload))
             time.sleep(POLL_INTERVAL_S)
     except WeaveError as exc:
@@ -92,7 +92,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 1
 
 
-def should_start(path: Path, device: str) -> bool:
+def should_start_sleeve(path: Path, device: str) -> bool:
     """Return whether the TAP device exists and no sleeve process is listening."""
     with suppress(OSError):
         socket.if_nametoindex(device)

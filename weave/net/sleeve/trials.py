@@ -10,14 +10,14 @@ from collections.abc import Callable, Sequence
 from weave.net.sleeve import limits
 from weave.net.sleeve.path_quality import FAR, PathKind
 from weave.net.sleeve.peer import Peer
-from weave.net.sleeve.protocol.wire import Address, Echo, Key, Probe, encode_control, relay_address, relay_of
-from weave.net.sleeve.relaying import LOSSY, RelayRouter
+from weave.net.sleeve.protocol.wire import Address, Key, Probe, ProbeReply, encode_control, relay_address, relay_name_of
+from weave.net.sleeve.relaying import LOSSY, SleeveRelayRouter
 
 
 class PathQualityProber:
     """Schedule the path-quality probes of all peers."""
 
-    def __init__(self, own_key: Key, relaying: RelayRouter, send: Callable[[Peer, bytes, Address], None]) -> None:
+    def __init__(self, own_key: Key, relaying: SleeveRelayRouter, send: Callable[[Peer, bytes, Address], None]) -> None:
         self._own_key = own_key
         self._relaying = relaying
         self._send = send
@@ -42,7 +42,7 @@ class PathQualityProber:
             return ()
         return direct_addresses(peer) if comparison.is_relayed else [relay_address(comparison.relay)]
 
-    def record_reply(self, peer: Peer, echo: Echo, now: float) -> None:
+    def record_reply(self, peer: Peer, echo: ProbeReply, now: float) -> None:
         """Record the reply to a path-quality probe."""
         peer.comparison.record_reply(echo.number >> 1, PathKind(echo.number & 1), now)
 
@@ -100,4 +100,4 @@ def direct_addresses(peer: Peer) -> list[Address]:
     """Return the known addresses of a peer, excluding relayed addresses."""
     if peer.address is not None and peer.relay is None:
         return [peer.address]
-    return [location for location in peer.candidate_addresses() if relay_of(location) is None]
+    return [location for location in peer.candidate_addresses() if relay_name_of(location) is None]

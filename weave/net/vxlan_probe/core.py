@@ -45,7 +45,7 @@ class VxlanPath:
 VxlanWay = VxlanPath  # the name in earlier releases
 
 
-class _PathState:
+class _VxlanPathState:
     def __init__(self, path: VxlanPath, monitor: TunnelMonitor, grace_from: float) -> None:
         self.path = path
         self.monitor = monitor
@@ -74,7 +74,7 @@ class VxlanProbeCore:
         self._local_peer = local_peer
         self._vni = vni
         self._entropy = entropy
-        self._peers: dict[PeerName, _PathState] = {}
+        self._peers: dict[PeerName, _VxlanPathState] = {}
         self._due: dict[PeerName, float] = {}
         """The deadline of each peer, cached because the earliest deadline is needed after every frame."""
 
@@ -91,7 +91,7 @@ class VxlanProbeCore:
         for name, path in paths.items():
             peer = self._peers.get(name)
             if peer is None or peer.path.address != path.address:
-                peer = self._peers[name] = _PathState(path, TunnelMonitor(now, self._entropy, VXLAN_SLOT_S), now)
+                peer = self._peers[name] = _VxlanPathState(path, TunnelMonitor(now, self._entropy, VXLAN_SLOT_S), now)
             elif path.reachable and not peer.path.reachable:
                 peer.grace_from = now
                 peer.monitor.retry(now)
@@ -141,11 +141,11 @@ class VxlanProbeCore:
         due = [(name, self._peers[name]) for name in overdue]
         return [emit for name, peer in due for emit in self._update_path(name, peer, now)]
 
-    def deadline(self) -> float:
+    def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
         return min(self._due.values(), default=inf)
 
-    def _update_path(self, name: PeerName, peer: _PathState, now: float) -> list[SendVxlanProbe]:
+    def _update_path(self, name: PeerName, peer: _VxlanPathState, now: float) -> list[SendVxlanProbe]:
         requests = peer.monitor.tick(now)
         if peer.monitor.is_usable(now):
             self.broken.pop(name, None)
@@ -168,7 +168,7 @@ class VxlanProbeCore:
             for request in requests
         ]
 
-    def _build_probe(self, name: PeerName, peer: _PathState, probe: VxlanProbe, packet: int = 0) -> SendVxlanProbe:
+    def _build_probe(self, name: PeerName, peer: _VxlanPathState, probe: VxlanProbe, packet: int = 0) -> SendVxlanProbe:
         return SendVxlanProbe(
             name, probe.token, encode(probe, name, self._local_peer, vni=self._vni, packet=packet), peer.path.address
         )

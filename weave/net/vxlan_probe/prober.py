@@ -44,7 +44,7 @@ class VxlanProber:
         self._senders = outlets
         self._reported_broken_peers: frozenset[PeerName] = frozenset()
         """The unreachable peers at the last call of `on_changed`."""
-        self._timer = Timer(proof.deadline)
+        self._timer = Timer(proof.next_tick_at)
 
     @classmethod
     @asynccontextmanager

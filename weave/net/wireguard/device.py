@@ -16,12 +16,12 @@ from weave.net.host import inspection
 from weave.net.host.namespace import run_in_netns
 from weave.net.model import WIREGUARD_DEVICE as NAME
 from weave.net.model import DatapathConfig
-from weave.net.wireguard.plan import DesiredWireGuardDevice, DeviceChange, plan_device
+from weave.net.wireguard.plan import DesiredWireGuardDevice, WireGuardDeviceChange, plan_device
 from weave.netlink import codec, messages
 from weave.netlink import constants as nl
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.generic import get_family, read_family
+from weave.netlink.generic import get_family, read_family_id
 from weave.netlink.replies import NetworkDevice
 from weave.netlink.wireguard import (
     FAMILY,
@@ -62,7 +62,7 @@ class WireGuard:
         """Close the socket. The device keeps working."""
         self._generic.close()
 
-    def reconcile(self, desired: DesiredWireGuardDevice) -> DeviceChange:
+    def reconcile(self, desired: DesiredWireGuardDevice) -> WireGuardDeviceChange:
         """Make the device match `desired`; return the changes."""
         self._reconcile_link()
         actual = self.read()
@@ -72,8 +72,8 @@ class WireGuard:
         subject = f"configure {NAME}"
         if change.removed_peer_keys:
             self._generic.run(remove_peers(self._family_id(), NAME, change.removed_peer_keys), subject)
-        if change.key_and_port is not None:
-            self._generic.run([set_device(self._family_id(), NAME, *change.key_and_port)], subject)
+        if change.private_key_and_port is not None:
+            self._generic.run([set_device(self._family_id(), NAME, *change.private_key_and_port)], subject)
         if change.peers:
             self._generic.run(set_peers(self._family_id(), NAME, change.peers), subject)
         return change
@@ -125,5 +125,5 @@ class WireGuard:
 
     def _family_id(self) -> int:
         if not self._family:
-            self._family = read_family(self._generic.query(get_family(FAMILY), "find WireGuard in this kernel"))
+            self._family = read_family_id(self._generic.query(get_family(FAMILY), "find WireGuard in this kernel"))
         return self._family

@@ -34,19 +34,19 @@ class DesiredWireGuardDevice:
 
 
 @dataclass(frozen=True, slots=True)
-class DeviceChange:
+class WireGuardDeviceChange:
     """The changes to a WireGuard device. Removals come first, because an allowed IP belongs to only one peer."""
 
     removed_peer_keys: tuple[bytes, ...] = ()
-    key_and_port: tuple[bytes, int] | None = None
+    private_key_and_port: tuple[bytes, int] | None = None
     """The private key and the port."""
     peers: tuple[WireGuardPeer, ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.removed_peer_keys or self.key_and_port or self.peers)
+        return bool(self.removed_peer_keys or self.private_key_and_port or self.peers)
 
 
-def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_time_s: float) -> DeviceChange:
+def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_time_s: float) -> WireGuardDeviceChange:
     """Return the changes that bring the WireGuard device to its desired state.
 
     `unix_time_s` is the current time, which is compared with each peer's last handshake to detect expired sessions.
@@ -55,9 +55,9 @@ def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_t
     by_key = {peer.public_key: peer for peer in desired.peers}
     changes = (_plan_peer(by_key[key], has.get(key), unix_time_s) for key in sorted(by_key))
     is_same = actual.private_key == desired.private_key and actual.port == desired.port
-    return DeviceChange(
+    return WireGuardDeviceChange(
         removed_peer_keys=tuple(sorted(has.keys() - by_key.keys() - desired.preserved_keys)),
-        key_and_port=None if is_same else (desired.private_key, desired.port),
+        private_key_and_port=None if is_same else (desired.private_key, desired.port),
         peers=tuple(change for change in changes if change is not None),
     )
 
@@ -67,7 +67,7 @@ def _plan_peer(desired: DesiredWireGuardPeer, peer: WireGuardPeer | None, unix_t
     update = WireGuardPeer(desired.public_key, desired.preshared_key, desired.endpoint, allowed, desired.keepalive_s)
     if peer is None:
         return update
-    is_live = peer.endpoint is not None and unix_time_s - peer.last_handshake_s < HANDSHAKE_STALE_S
+    is_live = peer.endpoint is not None and unix_time_s - peer.last_handshake_at < HANDSHAKE_STALE_S
     if is_live or desired.endpoint in (None, peer.endpoint):
         update = replace(update, endpoint=None)
     same = (

@@ -67,7 +67,7 @@ class ResolvedAddresses:
     """The IPs learned from DNS replies, and the domain names and wildcards in the policies that match them."""
 
     min_lifetime_s: float = 0.0
-    over_limit_count: int = 0
+    ips_over_limit_count: int = 0
     """The number of addresses that were not learned, because their name has too many."""
     _expires_at: dict[tuple[Origin, IPAddress], float] = field(default_factory=dict)
     _peer_patterns: frozenset[Patterns] = frozenset()
@@ -106,8 +106,8 @@ class ResolvedAddresses:
         learned = LearnResult([], [])
         for address in resolution.addresses:
             patterns = [pattern for pattern in matching if self._has_capacity(pattern, address)]
-            self.over_limit_count += len(matching) - len(patterns)
-            for origin in self._choose_cache_keys(resolution.name, address, patterns):
+            self.ips_over_limit_count += len(matching) - len(patterns)
+            for origin in self._choose_origins(resolution.name, address, patterns):
                 if self._expires_at.get((origin, address), now) < expires_at:
                     self._expires_at[origin, address] = expires_at
                     learned.records.append(LearnedAddress(origin, address, expires_at))
@@ -183,7 +183,7 @@ class ResolvedAddresses:
             len(self._addresses_by_pattern[pattern]) < MAX_ADDRESSES or address in self._addresses_by_pattern[pattern]
         )
 
-    def _choose_cache_keys(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
+    def _choose_origins(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
         """Return the origins under which to store an address of `name` that `patterns` allow."""
         if patterns and (len(self._expires_at) < MAX_NAMED_RECORDS or (name, address) in self._expires_at):
             return [name]

@@ -35,7 +35,7 @@ def uptime() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class AddressJournal:
+class LearnedAddressJournal:
     """Mirrors the records of a `ResolvedAddresses` in a file."""
 
     def __init__(self, path: Path, cache: ResolvedAddresses, boot_id: bytes | None = None) -> None:

@@ -27,12 +27,12 @@ from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import GENERIC
 from weave.nft.hooks import NAME_REPLIES, RESENT
 from weave.npc.domains.addresses import Patterns, ResolvedAddresses, collect_domain_patterns
-from weave.npc.domains.journal import AddressJournal, uptime
+from weave.npc.domains.journal import LearnedAddressJournal, uptime
 from weave.npc.domains.message import parse_dns_reply
 from weave.npc.domains.packets import UDP, ParsedPacket, prepare_for_reinjection, read_packet
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.kernel.enforcer import Enforcer
-from weave.npc.kernel.reports import RECEIVE_BYTES, logged_packets, open_nflog_socket
+from weave.npc.kernel.reports import RECEIVE_BYTES, open_nflog_socket, parse_nflog_packets
 from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.system.sockets import set_buffer_size
@@ -118,12 +118,12 @@ class DomainLearner:
     """Intercepts DNS replies, learns the addresses in them, and then forwards the replies."""
 
     enforcer: Enforcer
-    on_changed: Callable[[], None]
+    on_addresses_changed: Callable[[], None]
     """Called when the addresses for the next ruleset have changed."""
     wait_for_proxy: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
     """Waits until the HTTP proxy is also ready for the new addresses."""
     addresses: ResolvedAddresses
-    journal: AddressJournal
+    journal: LearnedAddressJournal
     error: str = ""
     """The reason why learning fails; empty while it works."""
     socket_overflow_count: int = 0
@@ -204,7 +204,7 @@ class DomainLearner:
                 self.enforcer.kernel.renew_dns_diversion()
             if self._has_new_addresses:
                 self._has_new_addresses = False
-                self.on_changed()
+                self.on_addresses_changed()
             await trio.sleep(RENEW_INTERVAL_S)
 
     async def _run_expiry(self) -> None:
@@ -212,7 +212,7 @@ class DomainLearner:
         while True:
             await trio.sleep(EXPIRY_INTERVAL_S)
             if await self._forget_expired():
-                self.on_changed()
+                self.on_addresses_changed()
                 self.journal.rewrite()
             elif self.journal.error:
                 self.journal.rewrite()
@@ -234,7 +234,7 @@ class DomainLearner:
                 raise EnvironmentFailure(f"cannot read DNS replies: {exc.strerror}") from exc
             self.socket_overflow_count += 1  # the clients will repeat their queries
             return ()
-        packets = (read_packet(packet) for _, packet in logged_packets(data))
+        packets = (read_packet(packet) for _, packet in parse_nflog_packets(data))
         return [packet for packet in packets if packet is not None]
 
     def _forward_reply(self, packet: ParsedPacket, sender: PacketSender, nursery: trio.Nursery) -> None:
@@ -265,7 +265,7 @@ class DomainLearner:
                 "cannot add a domain name's resolved IPs to the nftables sets; reloading the policy rules",
                 extra=fields(reason=exc),
             )
-            self.on_changed()
+            self.on_addresses_changed()
         finally:
             self._delayed_reply_count -= 1
         sender.send(packet)

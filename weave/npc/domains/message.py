@@ -37,8 +37,8 @@ class ResolvedName(NamedTuple):
     """The shortest TTL of the records."""
 
 
-class _Answers(NamedTuple):
-    aliases: dict[str, str]
+class _DnsAnswerRecords(NamedTuple):
+    cname_targets: dict[str, str]
     addresses: dict[str, list[IPAddress]]
     ttls_s: list[int]
 
@@ -57,8 +57,8 @@ def parse_dns_reply(message: bytes) -> ResolvedName | None:
     return ResolvedName(name, tuple(addresses), min(parsed.ttls_s)) if addresses else None
 
 
-def _read_answers(message: bytes, offset: int, count: int) -> _Answers:
-    parsed = _Answers({}, {}, [])
+def _read_answers(message: bytes, offset: int, count: int) -> _DnsAnswerRecords:
+    parsed = _DnsAnswerRecords({}, {}, [])
     for _ in range(count):
         owner, offset = _read_name(message, offset)
         kind, _, ttl_s, length = _RECORD.unpack_from(message, offset)
@@ -69,20 +69,20 @@ def _read_answers(message: bytes, offset: int, count: int) -> _Answers:
             if length == size and _is_learnable_address(address):
                 parsed.addresses.setdefault(owner, []).append(address)
         elif kind == CNAME:
-            parsed.aliases[owner] = _read_name(message, offset)[0]
+            parsed.cname_targets[owner] = _read_name(message, offset)[0]
         parsed.ttls_s.append(ttl_s)
         offset += length
     return parsed
 
 
-def _follow_cname_chain(answers: _Answers, name: str) -> list[IPAddress]:
+def _follow_cname_chain(answers: _DnsAnswerRecords, name: str) -> list[IPAddress]:
     """Return the addresses in a DNS reply for a name, following its CNAME chain. Ignore all other records."""
     addresses: list[IPAddress] = []
     for _ in range(MAX_ALIASES):
         addresses += answers.addresses.get(name, ())
-        if name not in answers.aliases:
+        if name not in answers.cname_targets:
             break
-        name = answers.aliases[name]
+        name = answers.cname_targets[name]
     return addresses
 
 

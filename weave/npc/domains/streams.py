@@ -12,7 +12,7 @@ LENGTH_BYTES = 2
 
 
 @dataclass(slots=True)
-class _Stream:
+class _TcpStream:
     next_sequence: int
     """The sequence number of the next byte."""
     buffer: bytearray = field(default_factory=bytearray)
@@ -24,7 +24,7 @@ class TcpReassembler:
     """Reassembles the TCP streams from DNS servers."""
 
     def __init__(self) -> None:
-        self._streams: dict[bytes, _Stream] = {}
+        self._streams: dict[bytes, _TcpStream] = {}
 
     def feed(self, packet: ParsedPacket) -> Iterator[bytes]:
         """Add a TCP segment to its stream, and yield the DNS messages that are now complete."""
@@ -33,7 +33,7 @@ class TcpReassembler:
             self._streams.pop(packet.stream_id, None)
             if len(self._streams) >= MAX_STREAMS:
                 del self._streams[next(iter(self._streams))]
-            stream = self._streams[packet.stream_id] = _Stream(packet.sequence)
+            stream = self._streams[packet.stream_id] = _TcpStream(packet.sequence)
         payload = packet.payload
         if payload and len(stream.out_of_order) < MAX_EARLY_SEGMENTS:
             stream.out_of_order[packet.sequence] = payload

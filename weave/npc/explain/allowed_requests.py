@@ -18,7 +18,7 @@ _Place = tuple[int, int, int]
 
 
 @dataclass(frozen=True, slots=True)
-class AllowedRequests:
+class AllowedHttpRequests:
     """The requests that a source may send to a destination port with HTTP rules."""
 
     source: EndpointGroup
@@ -28,7 +28,7 @@ class AllowedRequests:
 
 
 @dataclass(frozen=True, slots=True)
-class RequestChange:
+class HttpAccessChange:
     """The HTTP requests that a policy change newly allows or denies, from one source to one destination port."""
 
     source: EndpointGroup
@@ -36,23 +36,23 @@ class RequestChange:
     port: int
     newly_allowed: tuple[str, ...] = ()
     newly_denied: tuple[str, ...] = ()
-    only_allowed_requests: tuple[str, ...] = ()
+    new_allowlist: tuple[str, ...] = ()
     """The only requests allowed after the change, if the port was fully open or closed before."""
 
 
-def allowed_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedRequests]:
+def allowed_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedHttpRequests]:
     """Return the requests that are allowed on ports with HTTP rules."""
     mentions = collect_references([cluster])
     matrix = ReachabilityMatrix(
         PolicyIndex(cluster), group_endpoints(cluster, mentions, family), group_ports(cluster, mentions)
     )
     return [
-        AllowedRequests(matrix.groups[row], matrix.groups[column], port, requests)
+        AllowedHttpRequests(matrix.groups[row], matrix.groups[column], port, requests)
         for (row, column, port), requests in sorted(_allowed_requests_by_port(matrix).items())
     ]
 
 
-def request_changes(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[RequestChange]:
+def request_changes(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[HttpAccessChange]:
     """Return how the allowed HTTP requests would change if the policies in `after` replaced those in `before`."""
     after = replace_policies(before, after)
     mentions = collect_references([before, after])
@@ -67,15 +67,15 @@ def request_changes(before: ClusterSnapshot, after: ClusterSnapshot, family: int
         row, column, port = place
         endpoints_and_port = endpoints[row], endpoints[column], port
         if place not in was:
-            changes.append(RequestChange(*endpoints_and_port, only_allowed_requests=becomes[place]))
+            changes.append(HttpAccessChange(*endpoints_and_port, new_allowlist=becomes[place]))
         elif place in becomes:
             opens, closes = (
                 tuple(request for request in some if request not in others)
                 for some, others in ((becomes[place], was[place]), (was[place], becomes[place]))
             )
-            changes += [RequestChange(*endpoints_and_port, opens, closes)] if opens or closes else []
+            changes += [HttpAccessChange(*endpoints_and_port, opens, closes)] if opens or closes else []
         elif _is_port_open(new, place):
-            changes.append(RequestChange(*endpoints_and_port, newly_allowed=("any request",)))
+            changes.append(HttpAccessChange(*endpoints_and_port, newly_allowed=("any request",)))
     return changes
 
 
@@ -110,7 +110,9 @@ def _is_port_open(matrix: ReachabilityMatrix, indexes: _Place) -> bool:
 # Output
 
 
-def requests_text(allowed: Iterable[AllowedRequests], selected: tuple[Protocol | None, int] | None = None) -> str:
+def format_allowed_requests(
+    allowed: Iterable[AllowedHttpRequests], selected: tuple[Protocol | None, int] | None = None
+) -> str:
     """Format the allowed HTTP requests as text: for all ports, or only for the port `selected`.
 
     Sources that may send the same requests to the same destination port share a line.
@@ -125,13 +127,13 @@ def requests_text(allowed: Iterable[AllowedRequests], selected: tuple[Protocol |
     )
 
 
-def request_changes_text(changes: Sequence[RequestChange]) -> str:
+def request_changes_text(changes: Sequence[HttpAccessChange]) -> str:
     """Format as text how a policy change affects the allowed HTTP requests."""
     return "\n".join(
         f"{verb:<7} {change.source} → {change.destination}  tcp/{change.port} {', or '.join(requests)}"
         for change in changes
         for verb, requests in (
-            ("limits", change.only_allowed_requests),
+            ("limits", change.new_allowlist),
             ("opens", change.newly_allowed),
             ("closes", change.newly_denied),
         )
@@ -139,7 +141,7 @@ def request_changes_text(changes: Sequence[RequestChange]) -> str:
     )
 
 
-def requests_json(allowed: Iterable[AllowedRequests]) -> list[object]:
+def requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
     """Return the allowed requests as JSON: `[{"from", "to", "port", "requests"}]`."""
     return [
         {"from": str(entry.source), "to": str(entry.destination), "port": entry.port, "requests": list(entry.requests)}
@@ -147,7 +149,7 @@ def requests_json(allowed: Iterable[AllowedRequests]) -> list[object]:
     ]
 
 
-def request_changes_json(changes: Iterable[RequestChange]) -> list[object]:
+def request_changes_json(changes: Iterable[HttpAccessChange]) -> list[object]:
     """Return request changes as JSON: `[{"from", "to", "port", "opens", "closes", "limits"}]`."""
     return [
         {
@@ -156,7 +158,7 @@ def request_changes_json(changes: Iterable[RequestChange]) -> list[object]:
             "port": change.port,
             "opens": list(change.newly_allowed),
             "closes": list(change.newly_denied),
-            "limits": list(change.only_allowed_requests),
+            "limits": list(change.new_allowlist),
         }
         for change in changes
     ]

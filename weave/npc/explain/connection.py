@@ -9,7 +9,14 @@ accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from weave.npc.policy.evaluator import DirectionDecision, Stage, StageResult, StageVerdict, evaluate, evaluate_direction
+from weave.npc.policy.evaluator import (
+    DirectionDecision,
+    EvaluationStage,
+    StageResult,
+    StageVerdict,
+    evaluate,
+    evaluate_direction,
+)
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
     PodConnection,
@@ -28,8 +35,8 @@ from weave.npc.policy.model import (
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
-    Key,
     NamedPort,
+    NamespacedName,
     NodePeer,
     Peer,
     PodPeer,
@@ -42,14 +49,14 @@ from weave.npc.policy.model import (
 from weave.npc.policy.requests import describe_request
 from weave.npc.policy.selectors import format_selector
 
-CLUSTER_STAGES = (Stage.ADMIN, Stage.BASELINE)
+CLUSTER_STAGES = (EvaluationStage.ADMIN, EvaluationStage.BASELINE)
 PREPOSITIONS = {Direction.EGRESS: "to", Direction.INGRESS: "from"}
 
 
 # Text
 
 
-def traces_text(policies: PolicyIndex, connections: Sequence[PodConnection]) -> str:
+def explain_verdicts_text(policies: PolicyIndex, connections: Sequence[PodConnection]) -> str:
     """Explain the policy verdicts for these connections as text; identical explanations are printed once."""
     alike: dict[object, list[PodConnection]] = {}
     for connection in connections:
@@ -118,11 +125,15 @@ def _allowed_request_lines(
     if denied.is_allowed or connection.request is None:
         return
     decided = evaluate_direction(policies, replace(connection, request=None), denied.direction).stage_results[-1]
-    if decided.stage is Stage.POLICY and decided.verdict is StageVerdict.ACCEPT and decided.rule_index is not None:
+    if (
+        decided.stage is EvaluationStage.POLICY
+        and decided.verdict is StageVerdict.ACCEPT
+        and decided.rule_index is not None
+    ):
         rule = (rules_of(policies.cluster.policies[_parse_policy_key(decided.policies[0])], denied.direction) or ())[
             decided.rule_index
         ]
-        yield ", or ".join(map(describe_request, rule.requests or ()))
+        yield ", or ".join(map(describe_request, rule.allowed_requests or ()))
 
 
 def explain_denial(policies: PolicyIndex, connection: PodConnection) -> str:
@@ -173,9 +184,9 @@ def _decision_lines(policies: PolicyIndex, decision: DirectionDecision) -> Itera
 
 def _stage_result_lines(policies: PolicyIndex, direction: Direction, finding: StageResult) -> Iterator[str]:
     match finding:
-        case StageResult(stage=Stage.EXEMPT, verdict=StageVerdict.ACCEPT, reason=reason):
+        case StageResult(stage=EvaluationStage.EXEMPT, verdict=StageVerdict.ACCEPT, reason=reason):
             yield f"{reason}"
-        case StageResult(stage=Stage.DEFAULT):
+        case StageResult(stage=EvaluationStage.DEFAULT):
             yield "no policy decides: everything is allowed"
         case StageResult(stage=stage, policies=(name,), rule_index=int(number)) if stage in CLUSTER_STAGES:
             verb = {StageVerdict.ACCEPT: "accepts", StageVerdict.DENY: "denies", StageVerdict.NEXT: "passes"}[
@@ -196,7 +207,7 @@ def _stage_result_lines(policies: PolicyIndex, direction: Direction, finding: St
         case StageResult(verdict=StageVerdict.DENY, policies=names):
             whose = "it" if len(names) == 1 else "them"
             yield f"isolated by NetworkPolicy {', '.join(names)}; no rule of {whose} opens it"
-        case StageResult(stage=Stage.POLICY):
+        case StageResult(stage=EvaluationStage.POLICY):
             yield "NetworkPolicy: none selects this pod"
 
 
@@ -205,15 +216,15 @@ def cluster_policy_name(name: str) -> str:
     return name.replace("/", " ", 1) if "/" in name else f"ClusterNetworkPolicy {name}"
 
 
-def _parse_policy_key(name: str) -> Key:
+def _parse_policy_key(name: str) -> NamespacedName:
     namespace, _, own = name.partition("/")
-    return Key(namespace, own)
+    return NamespacedName(namespace, own)
 
 
 def _describe_rule(rule: PolicyRule | TierRule, direction: Direction) -> str:
     peers = "everybody" if rule.peers is None else ", or ".join(map(describe_peer, rule.peers))
     ports = "every port" if rule.ports is None else ", ".join(map(_describe_port, rule.ports))
-    requests = rule.requests if isinstance(rule, PolicyRule) else None
+    requests = rule.allowed_requests if isinstance(rule, PolicyRule) else None
     only = "" if requests is None else f"; only {', or '.join(map(describe_request, requests))}"
     return f"{PREPOSITIONS[direction]} {peers}; {ports}{only}"
 
@@ -281,7 +292,7 @@ def _policy_errors(policies: PolicyIndex, decision: DirectionDecision) -> Iterat
 # JSON
 
 
-def traces_json(policies: PolicyIndex, connections: Sequence[PodConnection]) -> dict[str, object]:
+def explain_verdicts_json(policies: PolicyIndex, connections: Sequence[PodConnection]) -> dict[str, object]:
     """Explain the policy verdicts for these connections as JSON.
 
     The top-level object describes one connection, a denied one if there is any. The key `also` lists the others.

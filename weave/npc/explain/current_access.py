@@ -10,7 +10,7 @@ from functools import cached_property
 
 from weave.addresses import IPAddress
 from weave.npc.explain.identity import Workload
-from weave.npc.policy.evaluator import Stage, evaluate_direction
+from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
 from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import DNS_PORT, Direction, Protocol, Tier
@@ -40,7 +40,7 @@ class CurrentPolicyChecker:
             )
         )
 
-    def allows_dns_to_all(self, subject: Workload) -> bool:
+    def allows_dns_to_all_destinations(self, subject: Workload) -> bool:
         """Return whether a workload may send DNS queries to every destination."""
         return all(
             self._is_connection_allowed(own, Direction.EGRESS, group.endpoint, protocol, DNS_PORT)
@@ -112,6 +112,6 @@ class CurrentPolicyChecker:
                 self._policies, PodConnection(*endpoints, protocol, port, NOT_HTTP), direction
             )
             self._known[key] = (
-                decision.is_allowed or decision.stage_results[-1].stage is Stage.ADMIN
+                decision.is_allowed or decision.stage_results[-1].stage is EvaluationStage.ADMIN
             )  # Admin cannot be lifted
         return self._known[key]

@@ -11,7 +11,7 @@ from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.npc.policy.domains import is_domain
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of, resolve_named_port
-from weave.npc.policy.model import Key, NamedPort, Pod, PolicyService, PolicyServicePort, Protocol
+from weave.npc.policy.model import NamedPort, NamespacedName, Pod, PolicyService, PolicyServicePort, Protocol
 from weave.npc.policy.objects import DEFAULT_NAMESPACE
 
 DEFAULT_PORT = (Protocol.TCP, 80)
@@ -69,7 +69,7 @@ def find_endpoint_or_service(
 ) -> ConnectionEndpoint | PolicyService:
     """Resolve a name or address to an endpoint or a service; raise `UnknownEndpointError` if nothing matches."""
     place, slash, name = query.rpartition("/")
-    key = Key(place if slash else namespace, name)
+    key = NamespacedName(place if slash else namespace, name)
     pod = policies.cluster.pods.get(key)
     service = policies.cluster.services.get(key) or _find_service(policies, query)
     if pod is not None:
@@ -94,7 +94,7 @@ def _find_service(policies: PolicyIndex, query: str) -> PolicyService | None:
     short = next((query.removesuffix(suffix) for suffix in SERVICE_SUFFIXES if query.endswith(suffix)), "")
     name, _, place = short.partition(".")
     if place:
-        return policies.cluster.services.get(Key(place, name))
+        return policies.cluster.services.get(NamespacedName(place, name))
     try:
         address = parse_address(query)
     except LocalError:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from weave.labels import is_label_key, is_label_value
 from weave.npc.policy.fields import MAX_LABEL_VALUE_CHARACTERS
-from weave.npc.policy.model import ClusterSnapshot, Key, Labels, Operator, Pod, Requirement, Selector
+from weave.npc.policy.model import ClusterSnapshot, Labels, NamespacedName, Operator, Pod, Requirement, Selector
 from weave.npc.policy.selectors import make_selector, matches_requirement
 
 PREFERRED = (
@@ -46,7 +46,7 @@ class Workload:
     namespace: str
     selector: Selector
     """The selector matches these pods and no other pod in the namespace."""
-    pods: tuple[Key, ...]
+    pods: tuple[NamespacedName, ...]
     """The pods, sorted."""
 
     @property
@@ -75,7 +75,7 @@ class WorkloadIndex:
             if not is_label_value(value, MAX_LABEL_VALUE_CHARACTERS)
         }
         """The label keys that have a value which is valid on a container but too long for a selector."""
-        self._pods_by_labels: dict[str, dict[frozenset[tuple[str, str]], list[Key]]] = {}
+        self._pods_by_labels: dict[str, dict[frozenset[tuple[str, str]], list[NamespacedName]]] = {}
         for key, pod in pods.items():
             own = frozenset(self._stable_labels(pod).items())
             self._pods_by_labels.setdefault(pod.namespace, {}).setdefault(own, []).append(key)

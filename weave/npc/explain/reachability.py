@@ -9,7 +9,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from weave.npc.policy.groups import EndpointGroup, PortGroup, collect_references, group_endpoints, group_ports
+from weave.npc.policy.groups import (
+    EndpointGroup,
+    PortEquivalenceClass,
+    collect_references,
+    group_endpoints,
+    group_ports,
+)
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.matrix import Bits, ReachabilityMatrix, bit_indexes, replace_policies, reported_destinations
 from weave.npc.policy.model import ECHO_REQUEST, ClusterSnapshot, Protocol
@@ -20,12 +26,12 @@ ITSELF = "·"
 
 
 @dataclass(frozen=True, slots=True)
-class Reachability:
+class ReachabilityRow:
     """The allowed ports from one source to a set of destinations."""
 
     source: EndpointGroup
     destinations: tuple[EndpointGroup, ...]
-    ports: tuple[PortGroup, ...]
+    ports: tuple[PortEquivalenceClass, ...]
     allows_all_ports: bool
 
 
@@ -35,8 +41,8 @@ class ReachabilityChange:
 
     source: EndpointGroup
     destination: EndpointGroup
-    opened_ports: tuple[PortGroup, ...]
-    closed_ports: tuple[PortGroup, ...]
+    opened_ports: tuple[PortEquivalenceClass, ...]
+    closed_ports: tuple[PortEquivalenceClass, ...]
 
 
 def pod_ip_families(cluster: ClusterSnapshot) -> Sequence[int]:
@@ -48,14 +54,14 @@ def pod_ip_families(cluster: ClusterSnapshot) -> Sequence[int]:
 # The table
 
 
-def reachability_table(cluster: ClusterSnapshot, family: int) -> list[Reachability]:
+def reachability_table(cluster: ClusterSnapshot, family: int) -> list[ReachabilityRow]:
     """Return the reachability table: the open ports between all endpoint groups, ordered by source group."""
     mentions = collect_references([cluster])
     matrix = ReachabilityMatrix(
         PolicyIndex(cluster), group_endpoints(cluster, mentions, family), group_ports(cluster, mentions, family)
     )
     return [
-        Reachability(
+        ReachabilityRow(
             source, tuple(matrix.groups[column] for column in bit_indexes(bits)), ports, len(ports) == len(matrix.ports)
         )
         for row, source in enumerate(matrix.groups)
@@ -63,16 +69,18 @@ def reachability_table(cluster: ClusterSnapshot, family: int) -> list[Reachabili
     ]
 
 
-def _group_destinations_by_ports(matrix: ReachabilityMatrix, row: int) -> list[tuple[tuple[PortGroup, ...], Bits]]:
+def _group_destinations_by_ports(
+    matrix: ReachabilityMatrix, row: int
+) -> list[tuple[tuple[PortEquivalenceClass, ...], Bits]]:
     """Group a source's destinations by their allowed ports, the most permissive group first."""
-    parts: list[tuple[tuple[PortGroup, ...], Bits]] = [((), reported_destinations(matrix.groups, row))]
+    parts: list[tuple[tuple[PortEquivalenceClass, ...], Bits]] = [((), reported_destinations(matrix.groups, row))]
     for ports, reachable in zip(matrix.ports, matrix.reachable_groups, strict=True):
         both = ((((*has, ports), bits & reachable[row]), (has, bits & ~reachable[row])) for has, bits in parts)
         parts = [part for pair in both for part in pair if part[1]]
     return parts
 
 
-def reachability_table_text(rows: Sequence[Reachability]) -> str:
+def reachability_table_text(rows: Sequence[ReachabilityRow]) -> str:
     """Format the reachability table as text: for each source, the allowed ports and their destinations."""
     lines = []
     for source, own in groupby(rows, key=lambda reach: reach.source):
@@ -85,7 +93,7 @@ def reachability_table_text(rows: Sequence[Reachability]) -> str:
     return "\n".join(lines)
 
 
-def port_grid_text(rows: Sequence[Reachability], protocol: Protocol | None, port: int) -> str:
+def port_grid_text(rows: Sequence[ReachabilityRow], protocol: Protocol | None, port: int) -> str:
     """Format the reachability on one port as a grid: rows are sources, and columns are destinations."""
     sources = list(dict.fromkeys(reach.source for reach in rows))
     destinations = list(dict.fromkeys([*sources, *(group for reach in rows for group in reach.destinations)]))
@@ -105,7 +113,7 @@ def port_grid_text(rows: Sequence[Reachability], protocol: Protocol | None, port
     return "\n".join(lines)
 
 
-def contains_port(ports: PortGroup, protocol: Protocol | None, port: int) -> bool:
+def contains_port(ports: PortEquivalenceClass, protocol: Protocol | None, port: int) -> bool:
     """Return whether `ports` includes this protocol and port. A `protocol` of None stands for an ICMP echo request."""
     numbers = ECHO_REQUEST.values() if protocol is None else [port]
     return ports.protocol is protocol and (
@@ -113,7 +121,7 @@ def contains_port(ports: PortGroup, protocol: Protocol | None, port: int) -> boo
     )
 
 
-def reachability_table_json(rows: Sequence[Reachability], family: int) -> dict[str, object]:
+def reachability_table_json(rows: Sequence[ReachabilityRow], family: int) -> dict[str, object]:
     """Return the reachability table as JSON."""
     return {
         "family": family,
@@ -141,7 +149,7 @@ def diff_reachability(before: ClusterSnapshot, after: ClusterSnapshot, family: i
     old = ReachabilityMatrix(PolicyIndex(before), endpoints, ports)
     new = ReachabilityMatrix(PolicyIndex(after), endpoints, ports)
     reported = [reported_destinations(endpoints, row) for row in range(len(endpoints))]
-    changed: dict[tuple[int, int], tuple[list[PortGroup], list[PortGroup]]] = {}
+    changed: dict[tuple[int, int], tuple[list[PortEquivalenceClass], list[PortEquivalenceClass]]] = {}
     for index, port_group in enumerate(ports):
         for row in range(len(endpoints)):
             was = old.reachable_groups[index][row]
@@ -196,12 +204,12 @@ def _groups_json(groups: Iterator[EndpointGroup]) -> list[object]:
     ]
 
 
-def format_ports(ports: Sequence[PortGroup], *, is_all: bool = False) -> str:
+def format_ports(ports: Sequence[PortEquivalenceClass], *, is_all: bool = False) -> str:
     """Format port groups as one line."""
     return "everything" if is_all else " ".join(_format_merged_ranges(ports)) or "nothing"
 
 
-def _format_merged_ranges(ports: Sequence[PortGroup]) -> list[str]:
+def _format_merged_ranges(ports: Sequence[PortEquivalenceClass]) -> list[str]:
     """Format port groups, one string per protocol, with adjacent ranges merged."""
     texts = []
     for protocol in (*Protocol, None):
@@ -213,5 +221,5 @@ def _format_merged_ranges(ports: Sequence[PortGroup]) -> list[str]:
             else:
                 joined.append((first, last))
         if any(group.protocol is protocol for group in ports):
-            texts.append(str(PortGroup(protocol, tuple(joined))))
+            texts.append(str(PortEquivalenceClass(protocol, tuple(joined))))
     return texts

@@ -11,7 +11,7 @@ from functools import cached_property
 
 from weave.addresses import IPAddress, parse_address
 from weave.api.flows import FlowEndpointReport, FlowReport
-from weave.labels import workload_of
+from weave.labels import workload_name_of
 from weave.npc.endpoints import HOST
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
 from weave.npc.policy.model import Pod, Protocol
@@ -80,7 +80,7 @@ class _EndpointResolver:
         return self._policies.endpoint_at(address) if is_present else None
 
     def _find_replacement_pod(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
-        pod = self._pods_by_name.get(endpoint["Name"]) or self._pods_by_name.get(workload_of(endpoint["Name"]))
+        pod = self._pods_by_name.get(endpoint["Name"]) or self._pods_by_name.get(workload_name_of(endpoint["Name"]))
         return None if pod is None else endpoint_of(pod, parse_address(endpoint["Address"]).version)
 
     @cached_property
@@ -97,4 +97,4 @@ class _EndpointResolver:
             if present is not None and present.pod is not None:
                 named.append((endpoint["Name"], present.pod))
         named.sort(key=lambda entry: entry[0], reverse=True)  # the first of a workload's pods stands for it
-        return {**{workload_of(name): pod for name, pod in named}, **dict(named)}
+        return {**{workload_name_of(name): pod for name, pod in named}, **dict(named)}

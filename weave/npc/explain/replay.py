@@ -16,15 +16,15 @@ from weave.api.text.formatting import align_columns, format_age, format_port
 from weave.errors import LocalError
 from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_name
 from weave.npc.explain.recorded import Owners, resolve_flows
-from weave.npc.policy.cilium import remove_translated_policies, source_object_name
-from weave.npc.policy.evaluator import DirectionDecision, Stage, evaluate_direction
+from weave.npc.policy.cilium import cilium_object_name, remove_translated_policies
+from weave.npc.policy.evaluator import DirectionDecision, EvaluationStage, evaluate_direction
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.matching import PodConnection, PolicyIndex
-from weave.npc.policy.model import ClusterSnapshot, Direction, Key, Tier
+from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Tier
 from weave.npc.policy.requests import NOT_HTTP
 
 DENIED = "denied"
-_Governed = tuple[Key, Direction]
+_Governed = tuple[NamespacedName, Direction]
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,7 @@ def _pods_with_changed_policies(old: PolicyIndex, new: PolicyIndex) -> Set[_Gove
 def _policy_subjects(connection: PodConnection) -> Iterator[_Governed]:
     for pod, direction in ((connection.source.pod, Direction.EGRESS), (connection.destination.pod, Direction.INGRESS)):
         if pod is not None:
-            yield Key(pod.namespace, pod.name), direction
+            yield NamespacedName(pod.namespace, pod.name), direction
 
 
 def flows_denied_by_change(
@@ -180,7 +180,7 @@ def _to_replayed_flow(flow: FlowReport, direction: str = "", policies: tuple[str
 
 
 def _policies_to_report(
-    before: ClusterSnapshot, after: ClusterSnapshot, stage: Stage, policies: tuple[str, ...]
+    before: ClusterSnapshot, after: ClusterSnapshot, stage: EvaluationStage, policies: tuple[str, ...]
 ) -> tuple[str, ...]:
     """Return the policy names to report for a connection that `policies` deny.
 
@@ -188,7 +188,7 @@ def _policies_to_report(
     """
     if stage in CLUSTER_STAGES:
         return tuple(map(cluster_policy_name, policies))
-    keys = {name: Key(*name.split("/", 1)) for name in policies}
+    keys = {name: NamespacedName(*name.split("/", 1)) for name in policies}
     changed = tuple(name for name, key in keys.items() if before.policies.get(key) != after.policies.get(key))
     return changed or policies
 
@@ -224,10 +224,10 @@ def remove_policies(cluster: ClusterSnapshot, names: Sequence[str], namespace: s
     origins = set()
     for name in names:
         place, _, own = name.rpartition("/")
-        key = Key(place or namespace, own)
+        key = NamespacedName(place or namespace, own)
         if key not in cluster.policies and name not in cluster.cluster_policies:
             raise LocalError(f"there is no policy {name}; write a NetworkPolicy as NAMESPACE/NAME")
-        origins.add(source_object_name(str(key) if key in cluster.policies else name))
+        origins.add(cilium_object_name(str(key) if key in cluster.policies else name))
     return remove_translated_policies(cluster, origins)
 
 

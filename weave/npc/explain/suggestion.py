@@ -25,14 +25,14 @@ from weave.npc.policy.model import (
     DNS_PORT,
     ClusterSnapshot,
     Direction,
-    Key,
+    NamespacedName,
     Operator,
     Pod,
     Protocol,
     Requirement,
     Selector,
 )
-from weave.npc.policy.selectors import make_selector, selects
+from weave.npc.policy.selectors import make_selector, selector_matches
 
 SYSTEM_NAMESPACE = "kube-system"
 """The pods in this namespace serve the whole cluster, including clients that have not used them yet. They get a policy
@@ -51,7 +51,7 @@ class SuggestedRule:
     ports: Ports
     peer_names: tuple[str, ...]
     """The display names of the peers."""
-    connections: int
+    connection_count: int
     seconds_ago: float
 
 
@@ -67,7 +67,7 @@ class SuggestedPolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class Suggestion:
+class PolicySuggestions:
     """The suggested policies, and the flows that were skipped because their pod no longer exists."""
 
     policies: Sequence[SuggestedPolicy]
@@ -81,16 +81,18 @@ class _PeerTraffic:
     """The recorded traffic between a workload and one peer."""
 
     ports: set[tuple[Protocol, int]] = field(default_factory=set)
-    names: set[str] = field(default_factory=set)
-    connections: int = 0
-    seconds_ago: float = float("inf")
+    peer_names: set[str] = field(default_factory=set)
+    connection_count: int = 0
+    seconds_since_last_connection: float = float("inf")
 
     def add(self, other: "_PeerTraffic") -> None:
         """Merge the recorded traffic in `other` into this object."""
         self.ports |= other.ports
-        self.names |= other.names
-        self.connections += other.connections
-        self.seconds_ago = min(self.seconds_ago, other.seconds_ago)
+        self.peer_names |= other.peer_names
+        self.connection_count += other.connection_count
+        self.seconds_since_last_connection = min(
+            self.seconds_since_last_connection, other.seconds_since_last_connection
+        )
 
 
 _Peer = Workload | IPAddress
@@ -121,7 +123,7 @@ def suggest_policies(
     namespace: str = "",
     *,
     unwanted: Sequence[FlowReport] = (),
-) -> Suggestion:
+) -> PolicySuggestions:
     """Return a policy for each workload in these flows, or only for the workloads that `query` selects.
 
     `query` is `NAMESPACE/POD`, a pod in the namespace, labels such as `app=web`, or any filter that `weave flows`
@@ -151,7 +153,7 @@ def suggest_policies(
     suggested = []
     restricted: list[FlowReport] = []
     for workload in sorted(subjects, key=_workload_sort_key):
-        has_dns_rule = access.allows_dns_to_all(workload)
+        has_dns_rule = access.allows_dns_to_all_destinations(workload)
         rules = []
         for direction in (Direction.INGRESS, Direction.EGRESS):
             own = [
@@ -167,7 +169,7 @@ def suggest_policies(
         suggested.append(
             SuggestedPolicy(_choose_policy_name(workload, taken), workload, rules[0], rules[1], has_dns_rule)
         )
-    return Suggestion(suggested, recorded.unresolved, restricted)
+    return PolicySuggestions(suggested, recorded.unresolved, restricted)
 
 
 def _add_peer_traffic(traffic: _Traffic, recorded: RecordedConnection, workloads: WorkloadIndex) -> None:
@@ -219,10 +221,10 @@ def select_pods(
         selector = make_selector(
             [Requirement(key, Operator.IN, frozenset({value})) for key, value in parse_labels(query.split(",")).items()]
         )
-        return [pod for pod in pods if pod.namespace == namespace and selects(selector, pod.labels)]
+        return [pod for pod in pods if pod.namespace == namespace and selector_matches(selector, pod.labels)]
     place, slash, name = query.rpartition("/")
-    key = Key(place if slash else namespace, name)
-    matching = [pod for pod in pods if Key(pod.namespace, pod.name) == key]
+    key = NamespacedName(place if slash else namespace, name)
+    matching = [pod for pod in pods if NamespacedName(pod.namespace, pod.name) == key]
     client = FlowQuery(source=query)
     server = FlowQuery(destination=query)
     matching += [
@@ -242,11 +244,11 @@ def _workload_sort_key(workload: Workload) -> tuple[str, str, str]:
     return workload.namespace, workload.display_name, str(workload.pods[0])
 
 
-def _choose_policy_name(workload: Workload, taken: dict[Key, Selector]) -> str:
+def _choose_policy_name(workload: Workload, taken: dict[NamespacedName, Selector]) -> str:
     """Return a unique policy name for a workload. An existing policy with the same selector keeps its name."""
     base = _NOT_IN_NAMES.sub("-", workload.display_name.lower())[:MAX_TITLE_CHARACTERS].strip("-") or "pods"
     for number in count(1):
-        key = Key(workload.namespace, f"{base}-seen" + (f"-{number}" if number > 1 else ""))
+        key = NamespacedName(workload.namespace, f"{base}-seen" + (f"-{number}" if number > 1 else ""))
         if taken.setdefault(key, workload.selector) == workload.selector:
             return key.name
     raise AssertionError
@@ -263,7 +265,7 @@ def _suggest_rules(peers: Mapping[_Peer, _PeerTraffic], domains: Mapping[IPAddre
             together, total = addresses.setdefault(_sorted_ports(peer_traffic), (set(), _PeerTraffic()))
             together.add(peer)
             total.add(peer_traffic)
-            total.names = total.names - {str(peer)} | ({domains[peer]} if peer in domains else set())
+            total.peer_names = total.peer_names - {str(peer)} | ({domains[peer]} if peer in domains else set())
     for ports in sorted(addresses, key=lambda ports: [(protocol.value, port) for protocol, port in ports]):
         together, total = addresses[ports]
         yield _build_rule(None, _collapse_to_cidrs(together), total)
@@ -274,9 +276,9 @@ def _build_rule(workload: Workload | None, blocks: tuple[str, ...], peer_traffic
         workload,
         blocks,
         _sorted_ports(peer_traffic),
-        tuple(sorted(peer_traffic.names)),
-        peer_traffic.connections,
-        peer_traffic.seconds_ago,
+        tuple(sorted(peer_traffic.peer_names)),
+        peer_traffic.connection_count,
+        peer_traffic.seconds_since_last_connection,
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from weave.api.text.formatting import abbreviate_list, format_age
 from weave.npc.explain.identity import Workload
-from weave.npc.explain.suggestion import SuggestedPolicy, SuggestedRule, Suggestion
+from weave.npc.explain.suggestion import PolicySuggestions, SuggestedPolicy, SuggestedRule
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import DNS_PORT, Direction, Operator, Protocol, Selector
 
@@ -25,7 +25,7 @@ _NO_TEXTS = ("true", "false", "yes", "no", "on", "off", "null", "y", "n")
 # Manifests
 
 
-def suggestion_json(suggestion: Suggestion) -> Manifest:
+def suggestion_json(suggestion: PolicySuggestions) -> Manifest:
     """Return the policies as a List for `kubectl apply`."""
     return {"apiVersion": "v1", "kind": "List", "items": [_policy_manifest(policy) for policy in suggestion.policies]}
 
@@ -92,7 +92,11 @@ def _selector_manifest(selector: Selector) -> Manifest:
 
 def _rule_comment(rule: SuggestedRule, preposition: str) -> str:
     names = f"{preposition} {_abbreviate_names(rule.peer_names)}: " if rule.peer_names else ""
-    times = f"{rule.connections} connection{'' if rule.connections == 1 else 's'}, " if rule.connections else ""
+    times = (
+        f"{rule.connection_count} connection{'' if rule.connection_count == 1 else 's'}, "
+        if rule.connection_count
+        else ""
+    )
     return f"{names}{times}last {format_age(rule.seconds_ago)} ago"
 
 
@@ -103,7 +107,7 @@ def _abbreviate_names(names: Sequence[str]) -> str:
 # YAML
 
 
-def suggestion_yaml(suggestion: Suggestion, since: str) -> str:
+def suggestion_yaml(suggestion: PolicySuggestions, since: str) -> str:
     """Return the policies as YAML documents for the user to review and apply."""
     return "\n".join("\n".join(_yaml_document(policy, since)) for policy in suggestion.policies)
 

@@ -7,7 +7,7 @@ from itertools import chain
 
 from weave.npc.explain.connection import PREPOSITIONS, describe_peer
 from weave.npc.policy.cilium_peers import CONTROL_PLANE
-from weave.npc.policy.joined import unresolved_reason
+from weave.npc.policy.joined import unresolved_cluster_selector_reason
 from weave.npc.policy.matching import PolicyIndex, rules_of, tier_rules_of
 from weave.npc.policy.model import (
     DNS_PORT,
@@ -29,7 +29,7 @@ from weave.npc.policy.model import (
     ServicePeer,
     TierRule,
 )
-from weave.npc.policy.selectors import EVERYTHING, format_selector, selects
+from weave.npc.policy.selectors import EVERYTHING, format_selector, selector_matches
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ def find_ineffective_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str,
         for peer in dict.fromkeys(peer for rule in rules for peer in rule.peers or ()):
             if reason := _ineffective_reason(policies, peer, rules):
                 yield str(name), f"{reason}, so the rule for {describe_peer(peer)} matches nothing."
-            elif isinstance(peer, ClusterPeer) and (reason := unresolved_reason(peer, cluster)):
+            elif isinstance(peer, ClusterPeer) and (reason := unresolved_cluster_selector_reason(peer, cluster)):
                 effect = "also denies" if peer.is_in_deny_rule else "does not allow"
                 yield str(name), f"{reason}, so the rule for {describe_peer(peer)} {effect} peers that it cannot check."
 
@@ -88,7 +88,7 @@ def find_ineffective_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str,
 def _ineffective_reason(policies: PolicyIndex, peer: Peer, rules: Sequence[PolicyRule | TierRule]) -> str:
     match peer:
         case NodePeer(nodes) if nodes.requirements:
-            if any(selects(nodes, node.labels) for node in policies.cluster.nodes.values()):
+            if any(selector_matches(nodes, node.labels) for node in policies.cluster.nodes.values()):
                 return ""
             return (
                 "no node has the label that the entity kube-apiserver stands for (for an external API server, use "
@@ -154,7 +154,7 @@ class _PodLabelIndex:
 
     def any_node_matches(self, nodes: Selector) -> bool:
         """Return whether the selector matches any node."""
-        return any(selects(nodes, labels) for labels in self._nodes)
+        return any(selector_matches(nodes, labels) for labels in self._nodes)
 
     def any_pod_matches(self, pods: Selector, namespaces: Selector | None, own_namespace: str) -> bool:
         """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
@@ -163,7 +163,9 @@ class _PodLabelIndex:
             places = (
                 [own_namespace]
                 if namespaces is None
-                else [name for name, labels in self._namespaces.items() if selects(namespaces, labels)]
+                else [name for name, labels in self._namespaces.items() if selector_matches(namespaces, labels)]
             )
-            self._known[key] = any(selects(pods, labels) for name in places for labels in self._labels.get(name, ()))
+            self._known[key] = any(
+                selector_matches(pods, labels) for name in places for labels in self._labels.get(name, ())
+            )
         return self._known[key]

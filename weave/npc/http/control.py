@@ -16,7 +16,7 @@ COMMAND_BYTES = 12_000
 
 
 @dataclass(frozen=True, slots=True)
-class ProxyControl:
+class HaproxyRuntimeClient:
     """A client of haproxy's runtime API. Methods raise `EnvironmentFailure` if haproxy does not respond."""
 
     directory: Path

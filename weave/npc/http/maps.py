@@ -25,7 +25,7 @@ from operator import eq, itemgetter
 
 from weave.npc.policy.domains import domain_to_regex
 from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePattern
-from weave.npc.policy.requests import ANY_PATH, PLACEHOLDER, exclude_from_regex, expanded_regex_length
+from weave.npc.policy.requests import ANY_PATH, PLACEHOLDER, exclude_chars_from_regex, expanded_regex_length
 from weave.npc.ruleset.requests import HttpRuleset, PortHttpRules
 
 Rows = tuple[tuple[str, str], ...]
@@ -56,7 +56,7 @@ class HaproxyMaps:
         return {"servers": self.servers, "clients": self.clients, "outside": self.outside, "rules": self.rules}[name]
 
 
-def compile_maps(plan: HttpRuleset, generation: int, former_servers: Sequence[str] = ()) -> HaproxyMaps:
+def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Sequence[str] = ()) -> HaproxyMaps:
     """Compile the HTTP rules into haproxy maps.
 
     `former_servers` lists the servers whose HTTP rules were removed; the maps allow all requests to these servers.
@@ -109,9 +109,13 @@ def _pattern_to_rule(endpoint_ids: str, pattern: ContentPattern | None) -> Rule:
     if isinstance(pattern, ServerNamePattern):
         return f"TLS {endpoint_ids}", *_split_literal_prefix(domain_to_regex(pattern.name)), f"$(?!{_LINE[1]})"
     method, host = (
-        _split_literal_prefix(exclude_from_regex(field or ".*", " ")) for field in (pattern.method, pattern.host)
+        _split_literal_prefix(exclude_chars_from_regex(field or ".*", " ")) for field in (pattern.method, pattern.host)
     )
-    path = ("[^\n]*",) if pattern.path in ANY_PATH else _split_literal_prefix(exclude_from_regex(pattern.path, _LINE))
+    path = (
+        ("[^\n]*",)
+        if pattern.path in ANY_PATH
+        else _split_literal_prefix(exclude_chars_from_regex(pattern.path, _LINE))
+    )
     return (
         endpoint_ids,
         *method,

@@ -27,7 +27,7 @@ from weave.logs import fields
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import RouterEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration
-from weave.npc.http.control import ProxyControl
+from weave.npc.http.control import HaproxyRuntimeClient
 from weave.npc.http.denial_log import DeniedRequest, RefusedClient, read_log
 from weave.npc.http.host import (
     delete_proxy_bridge_port,
@@ -39,7 +39,7 @@ from weave.npc.http.host import (
 )
 from weave.npc.http.maps import (
     HaproxyMaps,
-    compile_maps,
+    compile_haproxy_maps,
     find_latest_generation,
     maps_to_dict,
     plan_map_updates,
@@ -144,7 +144,7 @@ class HttpProxy:
     on_denial: Callable[[DeniedRequest], None]
     mode: str = "own"
     """`own`: the proxy is a child process. `apart`: the proxy runs in a `sidecar` container. `off`: no proxy runs."""
-    _control: ProxyControl = field(init=False)
+    _control: HaproxyRuntimeClient = field(init=False)
     error: str = ""
     """The reason why ports with HTTP rules are blocked; empty if the proxy works or is not needed."""
     limitations: list[str] = field(default_factory=list)
@@ -183,7 +183,7 @@ class HttpProxy:
     """The reason why the controller killed the proxy; empty if the proxy exited by itself."""
 
     def __post_init__(self) -> None:
-        self._control = ProxyControl(self.directory / FILES_DIRECTORY)
+        self._control = HaproxyRuntimeClient(self.directory / FILES_DIRECTORY)
 
     async def run(self) -> None:
         """Start the proxy once an HTTP rule exists, and restart the proxy when it exits; never returns."""
@@ -286,7 +286,7 @@ class HttpProxy:
             self._kill_reason = ""
             send_refused, receive_refused = trio.open_memory_channel[RefusedClient](MAX_CONNECTIONS)
             for task in (
-                partial(self._run_orphan_reset, receive_refused),
+                partial(self._run_orphaned_connection_reset, receive_refused),
                 partial(read_log, self.directory / DENIAL_LOG, self.on_denial, send_refused),
                 self._watch_bridge_ports,
                 self._stop_when_unused,
@@ -302,7 +302,7 @@ class HttpProxy:
             )
         await delete_proxy_bridge_port()  # closed sockets can keep the proxy's namespace alive for minutes
 
-    async def adopt(self) -> None:
+    async def adopt_running_proxy(self) -> None:
         """Adopt the previous controller process's proxy. Kill that proxy if its configuration is outdated."""
         try:
             pid = int((self.directory / PID).read_text())
@@ -380,7 +380,7 @@ class HttpProxy:
         """
         self._map_generation += 1
         self._previously_proxied_servers.clear()
-        maps = compile_maps(self._http_ruleset, self._map_generation)
+        maps = compile_haproxy_maps(self._http_ruleset, self._map_generation)
         files = self._control.directory
         for directory, mode in ((self.directory, 0o700), (files, 0o777), (files / CHROOT, 0o555)):
             directory.mkdir(mode=mode, parents=True, exist_ok=True)
@@ -400,7 +400,7 @@ class HttpProxy:
     def _render_configuration(self) -> str:
         return render_configuration(os.cpu_count() or 1, has_ipv6=Path("/proc/net/if_inet6").exists())
 
-    async def _run_orphan_reset(self, refused_clients: trio.MemoryReceiveChannel[RefusedClient]) -> None:
+    async def _run_orphaned_connection_reset(self, refused_clients: trio.MemoryReceiveChannel[RefusedClient]) -> None:
         """Wait until haproxy is ready, then pass the closes of servers on to their clients."""
         await self._wait_until_ready()
         try:
@@ -482,7 +482,9 @@ class HttpProxy:
             self._previously_proxied_servers |= dict.fromkeys(name for name, _ in maps.servers)
             while len(self._previously_proxied_servers) > MAX_FORMER_SERVERS:
                 del self._previously_proxied_servers[next(iter(self._previously_proxied_servers))]
-            desired = compile_maps(self._http_ruleset, self._map_generation, tuple(self._previously_proxied_servers))
+            desired = compile_haproxy_maps(
+                self._http_ruleset, self._map_generation, tuple(self._previously_proxied_servers)
+            )
             latest = self._http_ruleset
             for name, rows in plan_map_updates(maps, desired):
                 await self._control.replace_map(name, rows)

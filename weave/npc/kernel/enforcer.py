@@ -19,7 +19,7 @@ from weave.logs import fields
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
 from weave.nft.runner import remove, table_schema
 from weave.npc.kernel import nft
-from weave.npc.kernel.netlink import NftWatch, PolicyNetlink, States
+from weave.npc.kernel.netlink import NftChangeWatcher, PolicyNetlink, States
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.changes import RulesetChange, SetElement, diff_rulesets
 from weave.npc.ruleset.model import ADDRESS, PolicyRuleset
@@ -65,7 +65,7 @@ class Enforcer:
 
     options: EnforcerOptions
     kernel: PolicyNetlink
-    counts: RulesetUpdateCounters = field(default_factory=RulesetUpdateCounters)
+    update_counters: RulesetUpdateCounters = field(default_factory=RulesetUpdateCounters)
     loaded_ruleset: PolicyRuleset | None = None
     """The ruleset in the kernel; None if unknown."""
     is_reading_dns_replies: bool = False
@@ -126,7 +126,7 @@ class Enforcer:
                 await trio.sleep(POLL_INTERVAL_S)
 
     async def _watch(self) -> None:
-        with NftWatch() as watch:
+        with NftChangeWatcher() as watch:
             while True:
                 await watch.wait_for_foreign_change(self._own_netlink_ports)
                 self._has_foreign_change = True
@@ -141,7 +141,7 @@ class Enforcer:
             if self._desired_ruleset is None or (not is_modified and self.are_tables_intact()):
                 return
             log.warning("another process changed the policy tables in nftables; reloading them")
-            self.counts.repairs += 1
+            self.update_counters.repairs += 1
             self.loaded_ruleset = None
             await self._reconcile(self._desired_ruleset)
 
@@ -170,14 +170,14 @@ class Enforcer:
                 )
                 if ruleset.proxy_redirects is None:  # a previous controller process may have left its HTTP tables
                     await remove((STEERING, UNSTEERED, OWN), self._record_nft_pid)
-                self.counts.full_loads += 1
+                self.update_counters.full_loads += 1
                 if (
                     ruleset.diverts_dns_replies and self.is_reading_dns_replies
                 ):  # learning may have started after the text was written
                     self.kernel.renew_dns_diversion()
         except BaseException:  # after a cancellation, too, the change may or may not have been applied
             self.loaded_ruleset = None
-            self.counts.errors += 1
+            self.update_counters.errors += 1
             raise
         self.loaded_ruleset = ruleset
         self._table_fingerprints = self.kernel.table_fingerprints()
@@ -191,10 +191,10 @@ class Enforcer:
         try:
             if change.is_structural or steering:
                 await self._load(render_change(change) + steering)
-                self.counts.structural_changes += 1
+                self.update_counters.structural_changes += 1
             else:
                 self.kernel.change_elements(change)
-                self.counts.element_changes += 1
+                self.update_counters.element_changes += 1
         except EnvironmentFailure as exc:
             log.warning(
                 "the kernel rejected an incremental update; reloading the policy tables", extra=fields(reason=exc)

@@ -93,7 +93,7 @@ class PolicyNetlink:
         return self.table_fingerprint(POLICY), self.table_fingerprint(ADMISSION)
 
 
-class NftWatch:
+class NftChangeWatcher:
     """Receives the kernel's notifications of nftables changes in this network namespace.
 
     This does not use `weave.nft.kernel.Nftables`, whose small buffer would overflow at every load of many policies.

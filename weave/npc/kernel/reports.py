@@ -115,12 +115,12 @@ def parse_denied_packets(data: bytes) -> list[DeniedPacket]:
     """Parse the denied packets in one NFLOG datagram; raise `MalformedNetlink` if it is invalid."""
     reports = (
         _read_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
-        for tag, packet in logged_packets(data)
+        for tag, packet in parse_nflog_packets(data)
     )
     return [report for report in reports if report is not None]
 
 
-def logged_packets(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+def parse_nflog_packets(data: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the logged packets in one datagram, each with the prefix of its rule."""
     for notice in split_datagram(data):
         if notice.kind == ULOG_PACKET:

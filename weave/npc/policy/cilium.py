@@ -21,7 +21,7 @@ from weave.npc.policy.cilium_peers import (
     NAMESPACE_NAME,
     CiliumEndpointError,
     parse_endpoint_selector,
-    parse_subject_leniently,
+    parse_endpoint_selector_leniently,
 )
 from weave.npc.policy.cilium_rules import DIRECTIONS, parse_deny_rules, parse_requires_as_deny_rules, parse_rules
 from weave.npc.policy.fields import Fields, ManifestError, check_nested_value_limit, expect_object, quote
@@ -29,7 +29,6 @@ from weave.npc.policy.model import (
     ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
-    CombinedPolicy,
     NetworkPolicy,
     Operator,
     Peer,
@@ -40,6 +39,7 @@ from weave.npc.policy.model import (
     Tier,
     TierAction,
     TierRule,
+    TranslatedCiliumPolicy,
 )
 from weave.npc.policy.selectors import EVERYTHING, format_selector, make_selector, matches_requirement
 
@@ -55,7 +55,7 @@ _TEXTS = ("description", "labels", "log")
 _ISOLATING = (TierRule("", TierAction.DENY, ALL_PEERS, None, "no rule opens it"),)
 
 
-def source_object_name(name: str) -> str:
+def cilium_object_name(name: str) -> str:
     """Return the name of the Cilium object that a policy was translated from, or else the policy's name."""
     namespace, _, own = name.partition("/")
     if own.startswith(_PREFIX):
@@ -68,10 +68,10 @@ def remove_translated_policies(cluster: ClusterSnapshot, origins: Collection[str
     return replace(
         cluster,
         policies={
-            key: policy for key, policy in cluster.policies.items() if source_object_name(str(key)) not in origins
+            key: policy for key, policy in cluster.policies.items() if cilium_object_name(str(key)) not in origins
         },
         cluster_policies={
-            name: policy for name, policy in cluster.cluster_policies.items() if source_object_name(name) not in origins
+            name: policy for name, policy in cluster.cluster_policies.items() if cilium_object_name(name) not in origins
         },
     )
 
@@ -117,11 +117,11 @@ class _PolicyParser:
                 PodPeer(self.default_namespaces, peer.pods)
                 if isinstance(peer, PodPeer) and peer.namespaces is None
                 else peer
-                for peer in map(self._fill_peer_namespaces, rule.peers)
+                for peer in map(self._apply_default_namespaces, rule.peers)
             ),
         )
 
-    def _fill_peer_namespaces(self, peer: Peer) -> Peer:
+    def _apply_default_namespaces(self, peer: Peer) -> Peer:
         if isinstance(peer, ClusterPeer) and peer.pods.namespaces is None:
             return replace(peer, pods=PodPeer(self.default_namespaces, peer.pods.pods))
         return peer
@@ -129,25 +129,25 @@ class _PolicyParser:
     def restrict_to_policy_namespace(self, rules: Sequence[PolicyRule]) -> tuple[PolicyRule, ...]:
         """Return the rules, limiting each `ClusterPeer` without a namespace selector to the policy's namespace."""
         return tuple(
-            replace(rule, peers=rule.peers and tuple(map(self._fill_peer_namespaces, rule.peers))) for rule in rules
+            replace(rule, peers=rule.peers and tuple(map(self._apply_default_namespaces, rule.peers))) for rule in rules
         )
 
     def to_accept_rules(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
         """Convert Cilium allow rules to Accept rules of a tier. Omit and report rules with HTTP or SNI filters."""
-        if any(rule.requests is not None for rule in rules):
+        if any(rule.allowed_requests is not None for rule in rules):
             self.problems.append(
                 f"{self.field_path}.{direction} has rules.http or serverNames {reason}; these entries open nothing."
             )
         return [
             TierRule("", TierAction.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.rule_path)
             for rule in rules
-            if rule.requests is None
+            if rule.allowed_requests is None
         ]
 
 
 def parse_cilium_policy(
     namespace: str | None, name: str, spec: object, field_path: str = "spec"
-) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
+) -> NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy:
     """Parse the spec of a Cilium policy; `namespace` is None for a cluster-wide policy.
 
     This function never raises; errors are listed in the result's `problems`.
@@ -170,12 +170,12 @@ def parse_cilium_policy(
                 "restrict; the policy has no effect."
             )
             return _translate_policy(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
-        _parse_subject(policy, read)
+        _parse_policy_endpoint_selector(policy, read)
     except CiliumEndpointError as exc:
         policy.problems.append(f"{exc}; the policy has no effect.")
         return _translate_policy(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
     except ManifestError as exc:
-        policy.pods, namespaces = parse_subject_leniently(read.get("endpointSelector"))
+        policy.pods, namespaces = parse_endpoint_selector_leniently(read.get("endpointSelector"))
         policy.namespaces = namespaces if namespace is None else policy.default_namespaces
         which = f"the {all_pods} with {format_selector(policy.pods)}" if policy.pods.requirements else f"all {all_pods}"
         scope = f" in namespaces {format_selector(namespaces)}" if namespace is None and namespaces.requirements else ""
@@ -221,7 +221,7 @@ def parse_cilium_policy(
     return _translate_policy(policy, opened, denied, isolated)
 
 
-def _parse_subject(policy: _PolicyParser, section: Fields) -> None:
+def _parse_policy_endpoint_selector(policy: _PolicyParser, section: Fields) -> None:
     """Parse the `endpointSelector` of a Cilium policy into `policy`; raise `ManifestError` if it is invalid."""
     policy.namespaces = policy.default_namespaces
     field_path = f"{policy.field_path}.endpointSelector"
@@ -257,7 +257,7 @@ def _translate_policy(
     opened: Mapping[str, Sequence[PolicyRule]],
     denied: Mapping[str, Sequence[TierRule]],
     isolated: Mapping[str, bool],
-) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
+) -> NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy:
     """Translate a Cilium policy to a NetworkPolicy, cluster policies or both.
 
     All errors of the Cilium policy are listed in the `problems` of the first resulting policy.
@@ -292,4 +292,4 @@ def _translate_policy(
     if any(denied.values()):
         parts.append(policy.to_tier_policy(Tier.ADMIN, FIRST, _DENIES, denied))
     parts[0] = replace(parts[0], problems=tuple(policy.problems))
-    return parts[0] if len(parts) == 1 else CombinedPolicy(tuple(parts))
+    return parts[0] if len(parts) == 1 else TranslatedCiliumPolicy(tuple(parts))

@@ -229,7 +229,7 @@ def parse_endpoint_selector(
     return parse_selector(pods, field_path), parse_selector(namespaces, field_path) if namespaces else None
 
 
-def parse_subject_leniently(value: object) -> tuple[Selector, Selector]:
+def parse_endpoint_selector_leniently(value: object) -> tuple[Selector, Selector]:
     """Return a Cilium selector as pod and namespace selectors, dropping its invalid conditions."""
     read = value if isinstance(value, Mapping) else {}
     labels = read.get("matchLabels")

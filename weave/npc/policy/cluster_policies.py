@@ -5,7 +5,8 @@ denies everything. So an invalid rule is parsed into an Accept or Deny `TierRule
 `InvalidRuleEntry`. If the subject, tier or priority is invalid, the policy applies to every pod, its accept rules match
 nothing, and its pass rules deny.
 
-The predecessors (v1alpha1) have the same semantics with other field names; `PolicySchema` describes the differences.
+The predecessors (v1alpha1) have the same semantics with other field names; `ClusterPolicySchema` describes the
+differences.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -50,7 +51,7 @@ _PEER_FIELDS = {"ingress": ("from", _INGRESS_PEERS), "egress": ("to", _EGRESS_PE
 
 
 @dataclass(frozen=True, slots=True)
-class PolicySchema:
+class ClusterPolicySchema:
     """The field names and actions of one kind of cluster policy."""
 
     actions: Mapping[str, TierAction]
@@ -73,7 +74,7 @@ class PolicySchema:
         )
 
 
-def parse_cluster_policy(name: str, spec: object, dialect: PolicySchema | None = None) -> ClusterPolicy:
+def parse_cluster_policy(name: str, spec: object, dialect: ClusterPolicySchema | None = None) -> ClusterPolicy:
     """Parse the spec of a cluster policy. This function never raises; errors are listed in `problems`."""
     dialect = dialect or CLUSTER_NETWORK_POLICY
     problems: list[str] = []
@@ -142,7 +143,9 @@ def _parse_tier(value: object) -> Tier:
 # Rules
 
 
-def _parse_rules(section: Fields, field: str, dialect: PolicySchema, problems: list[str]) -> tuple[TierRule, ...]:
+def _parse_rules(
+    section: Fields, field: str, dialect: ClusterPolicySchema, problems: list[str]
+) -> tuple[TierRule, ...]:
     field_path = f"spec.{field}"
     try:
         listed = expect_list(section.get(field), field_path)
@@ -154,7 +157,9 @@ def _parse_rules(section: Fields, field: str, dialect: PolicySchema, problems: l
     )
 
 
-def _parse_rule(value: object, field_path: str, direction: str, dialect: PolicySchema, problems: list[str]) -> TierRule:
+def _parse_rule(
+    value: object, field_path: str, direction: str, dialect: ClusterPolicySchema, problems: list[str]
+) -> TierRule:
     name = ""
     action = None
     peers, kinds = _PEER_FIELDS[direction]
@@ -184,7 +189,7 @@ def _rule_name(value: object) -> str:
     return "".join(letter for letter in shown[:MAX_RULE_NAME_CHARACTERS] if letter.isprintable())
 
 
-def _parse_action(value: object, field_path: str, dialect: PolicySchema) -> TierAction:
+def _parse_action(value: object, field_path: str, dialect: ClusterPolicySchema) -> TierAction:
     action = dialect.actions.get(value) if isinstance(value, str) else None
     if action is None:
         *most, last = dialect.actions
@@ -252,7 +257,7 @@ def _parse_pod_peer(value: object, field_path: str) -> PodPeer:
 # Ports
 
 
-def _parse_ports(section: Fields, peers: str, field_path: str, dialect: PolicySchema) -> tuple[Port, ...] | None:
+def _parse_ports(section: Fields, peers: str, field_path: str, dialect: ClusterPolicySchema) -> tuple[Port, ...] | None:
     if dialect.ports_field not in section:
         return None
     field_path = f"{field_path}.{dialect.ports_field}"
@@ -307,6 +312,10 @@ def _parse_port_range(protocol: Protocol, section: Fields, field_path: str) -> P
 
 
 _ALLOWING = {"Allow": TierAction.ACCEPT, "Deny": TierAction.DENY}
-CLUSTER_NETWORK_POLICY = PolicySchema({action.value: action for action in TierAction}, "protocols", _parse_port)
-ADMIN_NETWORK_POLICY = PolicySchema({**_ALLOWING, "Pass": TierAction.PASS}, "ports", _parse_admin_port, Tier.ADMIN)
-BASELINE_ADMIN_NETWORK_POLICY = PolicySchema(_ALLOWING, "ports", _parse_admin_port, Tier.BASELINE, has_priority=False)
+CLUSTER_NETWORK_POLICY = ClusterPolicySchema({action.value: action for action in TierAction}, "protocols", _parse_port)
+ADMIN_NETWORK_POLICY = ClusterPolicySchema(
+    {**_ALLOWING, "Pass": TierAction.PASS}, "ports", _parse_admin_port, Tier.ADMIN
+)
+BASELINE_ADMIN_NETWORK_POLICY = ClusterPolicySchema(
+    _ALLOWING, "ports", _parse_admin_port, Tier.BASELINE, has_priority=False
+)

@@ -35,7 +35,7 @@ class StageVerdict(Enum):
     NEXT = "next"
 
 
-class Stage(Enum):
+class EvaluationStage(Enum):
     """The stages of policy evaluation, in order. The values appear in the CLI output."""
 
     EXEMPT = "exempt"
@@ -49,7 +49,7 @@ class Stage(Enum):
 class StageResult:
     """The verdict of one evaluation stage, with its reason."""
 
-    stage: Stage
+    stage: EvaluationStage
     verdict: StageVerdict
     policies: tuple[str, ...] = ()
     """The deciding policy; for a default deny, all NetworkPolicies that isolate the pod."""
@@ -86,7 +86,7 @@ class PolicyVerdict:
         return self.egress.is_allowed and self.ingress.is_allowed
 
 
-_UNDECIDED = {stage: StageResult(stage, StageVerdict.NEXT) for stage in Stage}
+_UNDECIDED = {stage: StageResult(stage, StageVerdict.NEXT) for stage in EvaluationStage}
 """A preallocated `NEXT` result for each stage, because `NEXT` is the most frequent result."""
 
 
@@ -123,19 +123,23 @@ def _evaluate_exemptions(policies: PolicyIndex, connection: PodConnection, direc
         reason = "a pod may always talk to itself"
     elif direction is Direction.INGRESS and _is_node_of(policies, peer, subject.pod):
         reason = "a node may always talk to its own pods"
-    return StageResult(Stage.EXEMPT, StageVerdict.ACCEPT, reason=reason) if reason else _UNDECIDED[Stage.EXEMPT]
+    return (
+        StageResult(EvaluationStage.EXEMPT, StageVerdict.ACCEPT, reason=reason)
+        if reason
+        else _UNDECIDED[EvaluationStage.EXEMPT]
+    )
 
 
 def _evaluate_admin_tier(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
-    return _evaluate_tier(policies, connection, direction, Tier.ADMIN, Stage.ADMIN)
+    return _evaluate_tier(policies, connection, direction, Tier.ADMIN, EvaluationStage.ADMIN)
 
 
 def _evaluate_baseline_tier(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
-    return _evaluate_tier(policies, connection, direction, Tier.BASELINE, Stage.BASELINE)
+    return _evaluate_tier(policies, connection, direction, Tier.BASELINE, EvaluationStage.BASELINE)
 
 
 def _evaluate_tier(
-    policies: PolicyIndex, connection: PodConnection, direction: Direction, tier: Tier, stage: Stage
+    policies: PolicyIndex, connection: PodConnection, direction: Direction, tier: Tier, stage: EvaluationStage
 ) -> StageResult:
     """Apply the first matching rule of a policy tier. A Pass rule skips the rest of the tier."""
     subject, peer = _subject_and_peer(connection, direction)
@@ -176,9 +180,11 @@ def _evaluate_network_policies(policies: PolicyIndex, connection: PodConnection,
     for policy in governing:
         for index, rule in enumerate(rules_of(policy, direction) or ()):
             if _rule_allows(policies, subject.pod, rule, peer, connection):
-                return StageResult(Stage.POLICY, StageVerdict.ACCEPT, (f"{policy.namespace}/{policy.name}",), index)
+                return StageResult(
+                    EvaluationStage.POLICY, StageVerdict.ACCEPT, (f"{policy.namespace}/{policy.name}",), index
+                )
     names = tuple(f"{policy.namespace}/{policy.name}" for policy in governing)
-    return StageResult(Stage.POLICY, StageVerdict.DENY if names else StageVerdict.NEXT, names)
+    return StageResult(EvaluationStage.POLICY, StageVerdict.DENY if names else StageVerdict.NEXT, names)
 
 
 def _rule_allows(
@@ -192,15 +198,15 @@ def _rule_allows(
         is_peer
         and matches_ports(rule.ports, connection)
         and (
-            rule.requests is None
+            rule.allowed_requests is None
             or connection.request is None
-            or any(matches_l7_pattern(pattern, connection.request) for pattern in rule.requests)
+            or any(matches_l7_pattern(pattern, connection.request) for pattern in rule.allowed_requests)
         )
     )
 
 
 def _evaluate_default(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:  # noqa: ARG001
-    return StageResult(Stage.DEFAULT, StageVerdict.ACCEPT)
+    return StageResult(EvaluationStage.DEFAULT, StageVerdict.ACCEPT)
 
 
 Evaluator = Callable[[PolicyIndex, PodConnection, Direction], StageResult]

@@ -25,9 +25,9 @@ from weave.npc.policy.model import (
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
-    Key,
     Labels,
     NamedPort,
+    NamespacedName,
     Node,
     NodePeer,
     Peer,
@@ -66,7 +66,7 @@ class EndpointGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class PortGroup:
+class PortEquivalenceClass:
     """An equivalence class of one protocol's ports under all policies; the first port is the representative."""
 
     protocol: Protocol | None
@@ -91,11 +91,11 @@ class PolicyReferences:
     node_label_keys: set[str] = field(default_factory=set)
     namespaces: set[str] = field(default_factory=set)
     """The namespaces that contain policies."""
-    blocks: set[IPNetwork] = field(default_factory=set)
+    cidrs: set[IPNetwork] = field(default_factory=set)
     port_ranges: set[PortRange] = field(default_factory=set)
     named_ports: set[NamedPort] = field(default_factory=set)
     has_node_peers: bool = False
-    has_other_clusters: bool = False
+    mentions_other_clusters: bool = False
     """A rule distinguishes the ranges of other clusters from other addresses."""
     has_local_node_peer: bool = False
     """A rule distinguishes the node of the selected pod from the other nodes."""
@@ -119,12 +119,12 @@ def collect_references(clusters: Iterable[ClusterSnapshot]) -> PolicyReferences:
             mentions.namespace_label_keys |= _selector_keys(tiered.namespaces)
             for tier_rule in (*tiered.ingress, *tiered.egress):
                 _record_peers_and_ports(mentions, tier_rule.peers, tier_rule.ports or ())
-        if mentions.has_other_clusters:
-            mentions.blocks.update(cluster.identity.ranges, cluster.identity.network_ranges)
+        if mentions.mentions_other_clusters:
+            mentions.cidrs.update(cluster.cluster_identity.ranges, cluster.cluster_identity.network_ranges)
         for peer in mentions.cluster_peers:
-            mentions.blocks.update(map(ip_network, joined_cluster_addresses(peer, cluster)))
+            mentions.cidrs.update(map(ip_network, joined_cluster_addresses(peer, cluster)))
         for backends in (backends_of(peer, cluster) for peer in mentions.services):
-            mentions.blocks.update(map(ip_network, backends.addresses))
+            mentions.cidrs.update(map(ip_network, backends.addresses))
             mentions.namespaces.update(namespace for namespace, _ in backends.pods)
             mentions.pod_label_keys.update(key for _, pods in backends.pods for key in _selector_keys(pods))
     return mentions
@@ -139,11 +139,11 @@ def _record_peers_and_ports(
                 mentions.pod_label_keys |= _selector_keys(pods)
                 mentions.namespace_label_keys |= set() if namespaces is None else _selector_keys(namespaces)
             case ClusterPeer():
-                mentions.has_other_clusters = True
+                mentions.mentions_other_clusters = True
                 mentions.cluster_peers.add(peer)
                 _record_peers_and_ports(mentions, [peer.pods], ())
             case CidrPeer(block, excepts):
-                mentions.blocks |= {block, *excepts}
+                mentions.cidrs |= {block, *excepts}
             case NodePeer(nodes):
                 mentions.has_node_peers = True
                 mentions.node_label_keys |= _selector_keys(nodes)
@@ -154,7 +154,7 @@ def _record_peers_and_ports(
             case DomainPeer(names):
                 mentions.domains.update(names)
             case ExternalPeer(addresses):
-                mentions.has_node_peers = mentions.has_other_clusters = True
+                mentions.has_node_peers = mentions.mentions_other_clusters = True
                 _record_peers_and_ports(mentions, [addresses], ())
     mentions.port_ranges |= {port for port in ports if isinstance(port, PortRange)}
     mentions.named_ports |= {port for port in ports if isinstance(port, NamedPort)}
@@ -173,7 +173,7 @@ def group_endpoints(cluster: ClusterSnapshot, mentions: PolicyReferences, family
 
     Each domain name in a policy forms a separate group, which can only be a destination.
     """
-    blocks = _CidrIndex(mentions.blocks, family)
+    blocks = _CidrIndex(mentions.cidrs, family)
     return [
         *_group_pods(cluster, mentions, family, blocks),
         *_group_nodes(cluster, mentions, family, blocks),
@@ -187,7 +187,7 @@ def group_endpoints(cluster: ClusterSnapshot, mentions: PolicyReferences, family
 
 def group_learned_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int) -> list[EndpointGroup]:
     """Return the IPs learned for the policies' domain names, in groups that all policies treat alike."""
-    blocks = _CidrIndex(mentions.blocks, family)
+    blocks = _CidrIndex(mentions.cidrs, family)
     names: dict[IPAddress, list[str]] = {}
     for name in sorted(mentions.domains):
         for address in cluster.domains.get(name, ()):
@@ -231,7 +231,7 @@ def _group_pods(
         )
         groups.setdefault(key, []).append(pod)
     made = [
-        (sorted(str(Key(pod.namespace, pod.name)) for pod in pods), endpoint_of(pods[0], family))
+        (sorted(str(NamespacedName(pod.namespace, pod.name)) for pod in pods), endpoint_of(pods[0], family))
         for pods in groups.values()
     ]
     for members, endpoint in sorted(made, key=lambda group: group[0]):
@@ -250,14 +250,14 @@ def group_node_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences, f
             tuple(str(ip_network(address)) for _, address in members),
             ConnectionEndpoint(members[0][1]),
         )
-        for members in _equivalent_nodes(cluster, mentions, family, _CidrIndex(mentions.blocks, family))
+        for members in _group_equivalent_nodes(cluster, mentions, family, _CidrIndex(mentions.cidrs, family))
     ]
 
 
 def _group_nodes(
     cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: "_CidrIndex"
 ) -> Iterator[EndpointGroup]:
-    for members in _equivalent_nodes(cluster, mentions, family, blocks) if mentions.has_node_peers else ():
+    for members in _group_equivalent_nodes(cluster, mentions, family, blocks) if mentions.has_node_peers else ():
         names = tuple(
             dict.fromkeys(
                 f"node {node.name}" + ("" if address in node.addresses else f" ({address})")
@@ -267,7 +267,7 @@ def _group_nodes(
         yield EndpointGroup(GroupKind.NODES, names, ConnectionEndpoint(members[0][1]))
 
 
-def _equivalent_nodes(
+def _group_equivalent_nodes(
     cluster: ClusterSnapshot, mentions: PolicyReferences, family: int, blocks: "_CidrIndex"
 ) -> Iterable[Sequence[tuple[Node, IPAddress]]]:
     """Return the nodes with their addresses, in groups that all policies treat alike."""
@@ -316,7 +316,7 @@ class _CidrIndex:
 # Ports
 
 
-def group_ports(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int = 4) -> list[PortGroup]:
+def group_ports(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int = 4) -> list[PortEquivalenceClass]:
     """Return the port groups of all protocols, and the groups of the ICMP types of an IP family."""
     named = {
         port for name in mentions.named_ports for pod in cluster.pods.values() for port in resolve_named_port(name, pod)
@@ -327,14 +327,14 @@ def group_ports(cluster: ClusterSnapshot, mentions: PolicyReferences, family: in
     gaps = ((low + 1, high - 1) for low, high in pairwise([first - 1, *types, last + 1]) if high - low > 1)
     return [
         *groups,
-        *(PortGroup(None, ((number, number),)) for number in types),
-        PortGroup(None, tuple(gaps) if types else ()),
+        *(PortEquivalenceClass(None, ((number, number),)) for number in types),
+        PortEquivalenceClass(None, tuple(gaps) if types else ()),
     ]
 
 
 def _group_protocol_ports(
     protocol: Protocol, mentions: PolicyReferences, named: set[tuple[Protocol, int]]
-) -> Iterator[PortGroup]:
+) -> Iterator[PortEquivalenceClass]:
     """Yield the port groups of one protocol.
 
     Each port number that a port name resolves to forms a group of its own, because the same name may resolve to a
@@ -362,4 +362,4 @@ def _group_protocol_ports(
         )
         alike.setdefault(key, []).append((first, following - 1))
     for intervals in alike.values():
-        yield PortGroup(protocol, tuple(intervals))
+        yield PortEquivalenceClass(protocol, tuple(intervals))

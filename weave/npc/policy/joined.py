@@ -23,7 +23,7 @@ from weave.npc.policy.model import (
     RemoteClusterEndpoint,
     Requirement,
 )
-from weave.npc.policy.selectors import matches_requirement, selects
+from weave.npc.policy.selectors import matches_requirement, selector_matches
 
 
 def to_local_cluster_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...]:
@@ -58,11 +58,11 @@ def joined_cluster_addresses(peer: ClusterPeer, cluster: ClusterSnapshot) -> fro
     return frozenset(others - matched if peer.is_in_deny_rule else matched - others)
 
 
-def unresolved_reason(peer: ClusterPeer, cluster: ClusterSnapshot) -> str:
+def unresolved_cluster_selector_reason(peer: ClusterPeer, cluster: ClusterSnapshot) -> str:
     """Return why a rule's multi-cluster selector cannot be evaluated, such as unknown labels; empty if it can."""
-    if not cluster.identity.name:
+    if not cluster.cluster_identity.name:
         return "the router has no --cluster-name" if peer.clusters.requirements else ""
-    if not may_select_other_clusters(peer, cluster.identity):
+    if not may_select_other_clusters(peer, cluster.cluster_identity):
         return ""
     if any(requirement.key == SERVICE_ACCOUNT_LABEL for requirement in peer.pods.pods.requirements):
         return "the service accounts of other clusters are unknown (select pods by their labels)"
@@ -71,7 +71,9 @@ def unresolved_reason(peer: ClusterPeer, cluster: ClusterSnapshot) -> str:
     if undecided is not None:
         return _unknown_labels_reason(undecided)
     return (
-        "" if selected or to_local_cluster_peers(peer, cluster.identity) else "no selected cluster has a known endpoint"
+        ""
+        if selected or to_local_cluster_peers(peer, cluster.cluster_identity)
+        else "no selected cluster has a known endpoint"
     )
 
 
@@ -92,7 +94,7 @@ def _unknown_labels_reason(endpoint: RemoteClusterEndpoint) -> str:
 
 
 def _selects_cluster(peer: ClusterPeer, name: str) -> bool:
-    return selects(peer.clusters, {CLUSTER_LABEL: name})
+    return selector_matches(peer.clusters, {CLUSTER_LABEL: name})
 
 
 def _matches_joined_endpoint(peer: ClusterPeer, endpoint: RemoteClusterEndpoint) -> bool:

@@ -15,7 +15,7 @@ from weave.npc.policy.cluster_policies import (
     ADMIN_NETWORK_POLICY,
     BASELINE_ADMIN_NETWORK_POLICY,
     CLUSTER_NETWORK_POLICY,
-    PolicySchema,
+    ClusterPolicySchema,
     parse_cluster_policy,
 )
 from weave.npc.policy.fields import (
@@ -31,14 +31,14 @@ from weave.npc.policy.fields import (
 from weave.npc.policy.model import (
     ClusterPolicy,
     ClusterSnapshot,
-    CombinedPolicy,
     EndpointSlice,
-    Key,
     Namespace,
+    NamespacedName,
     NetworkPolicy,
     Node,
     Pod,
     PolicyService,
+    TranslatedCiliumPolicy,
 )
 from weave.npc.policy.network_policies import parse_network_policy
 from weave.npc.policy.objects import DEFAULT_NAMESPACE, NAME_LABEL, namespace_of, parse_namespace, parse_node, parse_pod
@@ -46,7 +46,9 @@ from weave.npc.policy.workloads import READERS as WORKLOADS
 
 __all__ = ["DEFAULT_NAMESPACE", "NAME_LABEL", "Manifest", "build_snapshot", "parse_manifest"]
 
-Manifest = Pod | Namespace | Node | NetworkPolicy | ClusterPolicy | CombinedPolicy | PolicyService | EndpointSlice
+Manifest = (
+    Pod | Namespace | Node | NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy | PolicyService | EndpointSlice
+)
 Reader = Callable[[object], Manifest]
 _TOP_FIELDS = frozenset({"apiVersion", "kind", "metadata", "spec", "status"})
 
@@ -72,7 +74,7 @@ def _read_network_policy(manifest: object) -> NetworkPolicy:
     return replace(policy, problems=(*no_name, *policy.problems))
 
 
-def _cluster_policy_reader(dialect: PolicySchema, prefix: str = "") -> Reader:
+def _cluster_policy_reader(dialect: ClusterPolicySchema, prefix: str = "") -> Reader:
     def read(manifest: object) -> ClusterPolicy:
         _, name, no_name = _parse_policy_metadata(manifest)
         assert isinstance(manifest, Mapping)
@@ -82,7 +84,7 @@ def _cluster_policy_reader(dialect: PolicySchema, prefix: str = "") -> Reader:
     return read
 
 
-def _read_cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | CombinedPolicy:
+def _read_cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy:
     """Parse a policy that has `spec`, `specs` or both."""
     read = expect_object(manifest, "the policy")
     beside = ("specs", "description")
@@ -94,9 +96,9 @@ def _read_cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | Com
     parts: list[NetworkPolicy | ClusterPolicy] = []
     for number, (field_path, spec) in enumerate(listed.items(), 1):
         policy = parse_cilium_policy(namespace, name if number == 1 else f"{name}:{number}", spec, field_path)
-        parts += policy.parts if isinstance(policy, CombinedPolicy) else [policy]
+        parts += policy.translated_policies if isinstance(policy, TranslatedCiliumPolicy) else [policy]
     parts[0] = replace(parts[0], problems=(*no_name, *parts[0].problems))
-    return parts[0] if len(parts) == 1 else CombinedPolicy(tuple(parts))
+    return parts[0] if len(parts) == 1 else TranslatedCiliumPolicy(tuple(parts))
 
 
 def _parse_policy_metadata(manifest: object) -> tuple[Fields, str, Sequence[str]]:
@@ -235,25 +237,29 @@ def build_snapshot(manifests: Sequence[Manifest]) -> ClusterSnapshot:
     manifests = [
         part
         for manifest in manifests
-        for part in (manifest.parts if isinstance(manifest, CombinedPolicy) else (manifest,))
+        for part in (manifest.translated_policies if isinstance(manifest, TranslatedCiliumPolicy) else (manifest,))
     ]
     return ClusterSnapshot(
-        pods={Key(manifest.namespace, manifest.name): manifest for manifest in manifests if isinstance(manifest, Pod)},
+        pods={
+            NamespacedName(manifest.namespace, manifest.name): manifest
+            for manifest in manifests
+            if isinstance(manifest, Pod)
+        },
         namespaces={manifest.name: manifest for manifest in manifests if isinstance(manifest, Namespace)},
         nodes={manifest.name: manifest for manifest in manifests if isinstance(manifest, Node)},
         policies={
-            Key(manifest.namespace, manifest.name): manifest
+            NamespacedName(manifest.namespace, manifest.name): manifest
             for manifest in manifests
             if isinstance(manifest, NetworkPolicy)
         },
         cluster_policies={manifest.name: manifest for manifest in manifests if isinstance(manifest, ClusterPolicy)},
         services={
-            Key(manifest.namespace, manifest.name): manifest
+            NamespacedName(manifest.namespace, manifest.name): manifest
             for manifest in manifests
             if isinstance(manifest, PolicyService)
         },
         endpoint_slices={
-            Key(manifest.namespace, manifest.name): manifest
+            NamespacedName(manifest.namespace, manifest.name): manifest
             for manifest in manifests
             if isinstance(manifest, EndpointSlice)
         },

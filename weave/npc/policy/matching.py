@@ -38,7 +38,7 @@ from weave.npc.policy.model import (
     TierRule,
 )
 from weave.npc.policy.requests import HttpRequest, TlsConnection
-from weave.npc.policy.selectors import selects
+from weave.npc.policy.selectors import selector_matches
 from weave.npc.policy.services import ServiceBackends, backends_of
 
 
@@ -125,7 +125,7 @@ class PolicyIndex:
             self._backends[peer] = backends_of(peer, self.cluster)
         return self._backends[peer]
 
-    def joined_addresses(self, peer: ClusterPeer) -> frozenset[IPAddress]:
+    def joined_cluster_ips(self, peer: ClusterPeer) -> frozenset[IPAddress]:
         """Return the cached result of `joined_cluster_addresses` for a rule's peer.
 
         The result is the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
@@ -150,7 +150,7 @@ class PolicyIndex:
             self._policies_by_pod[key] = [
                 policy
                 for policy in self._policies_by_namespace.get(pod.namespace, ())
-                if rules_of(policy, direction) is not None and selects(policy.pods, pod.labels)
+                if rules_of(policy, direction) is not None and selector_matches(policy.pods, pod.labels)
             ]
         return self._policies_by_pod[key]
 
@@ -164,12 +164,12 @@ class PolicyIndex:
             if rule_path not in self._tiers_by_namespace:
                 labels = self.namespace_labels(pod)
                 self._tiers_by_namespace[rule_path] = [
-                    policy for policy in self._policies_by_tier[tier] if selects(policy.namespaces, labels)
+                    policy for policy in self._policies_by_tier[tier] if selector_matches(policy.namespaces, labels)
                 ]
             self._tier_policies_by_pod[key] = [
                 policy
                 for policy in self._tiers_by_namespace[rule_path]
-                if tier_rules_of(policy, direction) and selects(policy.pods, pod.labels)
+                if tier_rules_of(policy, direction) and selector_matches(policy.pods, pod.labels)
             ]
         return self._tier_policies_by_pod[key]
 
@@ -206,7 +206,9 @@ def matches_peer(
                 return peer.block.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
             return endpoint.address is not None and is_in_cidr_block(peer, endpoint.address)
         case NodePeer():
-            return any(selects(peer.nodes, node.labels) for node in policies.nodes_with_address(endpoint.address))
+            return any(
+                selector_matches(peer.nodes, node.labels) for node in policies.nodes_with_address(endpoint.address)
+            )
         case HostPeer(is_local):
             nodes = policies.nodes_with_address(endpoint.address)
             return bool(nodes) and is_local == any(node.name == own_node for node in nodes)
@@ -232,7 +234,7 @@ def matches_peer(
 
 
 def _matches_cluster_peer(policies: PolicyIndex, peer: ClusterPeer, endpoint: ConnectionEndpoint) -> bool:
-    identity = policies.cluster.identity
+    identity = policies.cluster.cluster_identity
     if any(
         matches_peer(policies, local_peer, endpoint, own_namespace=None)
         for local_peer in to_local_cluster_peers(peer, identity)
@@ -241,14 +243,14 @@ def _matches_cluster_peer(policies: PolicyIndex, peer: ClusterPeer, endpoint: Co
     return (
         may_select_other_clusters(peer, identity)
         and is_in_other_cluster(policies, endpoint)
-        and (endpoint.address in policies.joined_addresses(peer)) != peer.is_in_deny_rule
+        and (endpoint.address in policies.joined_cluster_ips(peer)) != peer.is_in_deny_rule
     )
 
 
 def is_in_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint) -> bool:
     """Return whether an endpoint's address is in the part of `--network-range` that is reserved for other clusters."""
     return endpoint.address is not None and any(
-        is_in_cidr_block(block, endpoint.address) for block in policies.cluster.identity.other_cluster_ranges
+        is_in_cidr_block(block, endpoint.address) for block in policies.cluster.cluster_identity.other_cluster_ranges
     )
 
 
@@ -263,11 +265,11 @@ def _is_backend(policies: PolicyIndex, backends: ServiceBackends, endpoint: Conn
 
 
 def _matches_pod_peer(policies: PolicyIndex, peer: PodPeer, pod: Pod, own_namespace: str | None) -> bool:
-    if pod.host_network or not selects(peer.pods, pod.labels):
+    if pod.host_network or not selector_matches(peer.pods, pod.labels):
         return False
     if peer.namespaces is None:
         return pod.namespace == own_namespace
-    return selects(peer.namespaces, policies.namespace_labels(pod))
+    return selector_matches(peer.namespaces, policies.namespace_labels(pod))
 
 
 def is_in_cidr_block(peer: CidrPeer, address: IPAddress) -> bool:
@@ -312,7 +314,9 @@ def resolve_named_port(port: NamedPort, pod: Pod) -> Iterator[tuple[Protocol, in
 def has_http_rules(policy: NetworkPolicy, *directions: Direction) -> bool:
     """Return whether a policy has an HTTP rule in any of `directions` (default: ingress and egress)."""
     return any(
-        rule.requests is not None for direction in directions or Direction for rule in rules_of(policy, direction) or ()
+        rule.allowed_requests is not None
+        for direction in directions or Direction
+        for rule in rules_of(policy, direction) or ()
     )
 
 
@@ -322,7 +326,7 @@ def ports_with_http_rules(policies: Iterable[NetworkPolicy], pod: Pod, direction
         port
         for policy in policies
         for rule in rules_of(policy, direction) or ()
-        if rule.requests is not None
+        if rule.allowed_requests is not None
         for port in rule.ports or ()
     ]
     return {port.first for port in selected if isinstance(port, PortRange)} | {

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from weave.npc.policy.groups import EndpointGroup, GroupKind, PortGroup, collect_references
+from weave.npc.policy.groups import EndpointGroup, GroupKind, PortEquivalenceClass, collect_references
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
     PolicyIndex,
@@ -57,7 +57,7 @@ class ReachabilityMatrix:
 
     policies: PolicyIndex
     groups: Sequence[EndpointGroup]
-    ports: Sequence[PortGroup]
+    ports: Sequence[PortEquivalenceClass]
     _peer_match_cache: dict[object, Bits] = field(default_factory=dict, init=False)
     """A cache of the groups that match each peer and selector requirement."""
     _allowed_peers_cache: dict[object, Bits] = field(default_factory=dict, init=False)
@@ -76,7 +76,7 @@ class ReachabilityMatrix:
         Call this only if a NetworkPolicy selects the pod group in this direction.
         """
         pod = self.groups[index].endpoint.pod
-        ports = PortGroup(Protocol.TCP, ((port, port),))
+        ports = PortEquivalenceClass(Protocol.TCP, ((port, port),))
         assert pod is not None
         admin = [
             rule
@@ -90,10 +90,12 @@ class ReachabilityMatrix:
                 matched = self._groups_matching_rule(rule, index) & self._groups_matching_ports(
                     rule.ports, index, ports, direction
                 )
-                if rule.requests is None:
+                if rule.allowed_requests is None:
                     candidates &= ~matched
                 else:
-                    filters += [(f"{policy.namespace}/{policy.name}", pattern, matched) for pattern in rule.requests]
+                    filters += [
+                        (f"{policy.namespace}/{policy.name}", pattern, matched) for pattern in rule.allowed_requests
+                    ]
         return candidates, [(name, pattern, matched & candidates) for name, pattern, matched in filters]
 
     @cached_property
@@ -104,7 +106,7 @@ class ReachabilityMatrix:
     def _has_local_node_peer(self) -> bool:
         return collect_references([self.policies.cluster]).has_local_node_peer
 
-    def _reachable_on_ports(self, ports: PortGroup) -> Sequence[Bits]:
+    def _reachable_on_ports(self, ports: PortEquivalenceClass) -> Sequence[Bits]:
         admitting: dict[Bits, Bits] = {}
         for index in range(len(self.groups)):
             sources = self._allowed_peers(index, ports, Direction.INGRESS)
@@ -117,7 +119,7 @@ class ReachabilityMatrix:
             self._allowed_peers(index, ports, Direction.EGRESS) & entered[index] for index in range(len(self.groups))
         ]
 
-    def _allowed_peers(self, index: int, ports: PortGroup, direction: Direction) -> Bits:
+    def _allowed_peers(self, index: int, ports: PortEquivalenceClass, direction: Direction) -> Bits:
         """Return the peer groups that an endpoint group's policies allow in one direction."""
         pod = self.groups[index].endpoint.pod
         if pod is None or pod.host_network:
@@ -139,7 +141,7 @@ class ReachabilityMatrix:
     def _evaluate(
         self,
         index: int,
-        ports: PortGroup,
+        ports: PortEquivalenceClass,
         direction: Direction,
         admin: Iterable[TierRule],
         network_policies: Sequence[NetworkPolicy],
@@ -152,7 +154,7 @@ class ReachabilityMatrix:
         return accepted | also | left
 
     def _evaluate_tier(
-        self, index: int, ports: PortGroup, direction: Direction, rules: Iterable[TierRule], candidates: Bits
+        self, index: int, ports: PortEquivalenceClass, direction: Direction, rules: Iterable[TierRule], candidates: Bits
     ) -> tuple[Bits, Bits]:
         """Return the peer groups that a policy tier accepts, and the groups that it passes to the next stage."""
         accepted = 0
@@ -175,7 +177,7 @@ class ReachabilityMatrix:
         return accepted, passed | undecided
 
     def _allowed_by_network_policies(
-        self, index: int, ports: PortGroup, direction: Direction, network_policies: Sequence[NetworkPolicy]
+        self, index: int, ports: PortEquivalenceClass, direction: Direction, network_policies: Sequence[NetworkPolicy]
     ) -> Bits:
         opened = 0
         for policy in network_policies:
@@ -249,7 +251,11 @@ class ReachabilityMatrix:
         return sum(1 << index for index, group in enumerate(self.groups) if predicate(group.endpoint))
 
     def _groups_matching_ports(
-        self, selected: Sequence[Port | InvalidRuleEntry] | None, index: int, ports: PortGroup, direction: Direction
+        self,
+        selected: Sequence[Port | InvalidRuleEntry] | None,
+        index: int,
+        ports: PortEquivalenceClass,
+        direction: Direction,
     ) -> Bits:
         """Return the bit set of the peer groups for which a rule's ports, `selected`, match the port group `ports`.
 
@@ -268,14 +274,14 @@ class ReachabilityMatrix:
                         self._all_groups if ports.protocol is protocol and first <= ports.ranges[0][0] <= last else 0
                     )
                 case IcmpType(number):
-                    matched |= self._all_groups if ports == PortGroup(None, ((number, number),)) else 0
+                    matched |= self._all_groups if ports == PortEquivalenceClass(None, ((number, number),)) else 0
                 case NamedPort() if direction is Direction.INGRESS:
                     matched |= self._all_groups if 1 << index & self._groups_with_named_port(port, ports) else 0
                 case NamedPort():
                     matched |= self._groups_with_named_port(port, ports)
         return matched
 
-    def _groups_with_named_port(self, name: NamedPort, ports: PortGroup) -> Bits:
+    def _groups_with_named_port(self, name: NamedPort, ports: PortEquivalenceClass) -> Bits:
         """Return the pod groups in which the named port resolves to a port in `ports`."""
         key = (name, ports)
         if key not in self._peer_match_cache:

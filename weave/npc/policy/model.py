@@ -316,7 +316,7 @@ class PolicyRule:
     """None matches all peers. The tuple is never empty."""
     ports: tuple[Port | InvalidRuleEntry, ...] | None
     """None matches all ports and protocols, including ICMP. The tuple is never empty."""
-    requests: tuple[ContentPattern, ...] | None = None
+    allowed_requests: tuple[ContentPattern, ...] | None = None
     """The only HTTP requests and TLS connections allowed; None allows any content. The tuple is never empty."""
     rule_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
@@ -387,19 +387,19 @@ class ClusterPolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class CombinedPolicy:
+class TranslatedCiliumPolicy:
     """The policies that one CiliumNetworkPolicy translates to."""
 
-    parts: tuple[NetworkPolicy | ClusterPolicy, ...]
+    translated_policies: tuple[NetworkPolicy | ClusterPolicy, ...]
 
     @property
     def problems(self) -> tuple[str, ...]:
         """Return the error messages of all translated policies."""
-        return tuple(problem for part in self.parts for problem in part.problems)
+        return tuple(problem for part in self.translated_policies for problem in part.problems)
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
+class NamespacedName:
     """The namespace and name of a pod or NetworkPolicy."""
 
     namespace: str
@@ -442,15 +442,15 @@ class RemoteClusterEndpoint:
 class ClusterSnapshot:
     """A snapshot of everything that policy evaluation depends on."""
 
-    pods: Mapping[Key, Pod] = field(default_factory=dict)
+    pods: Mapping[NamespacedName, Pod] = field(default_factory=dict)
     namespaces: Mapping[str, Namespace] = field(default_factory=dict)
     """A pod's namespace may be missing; it then counts as having no labels."""
     nodes: Mapping[str, Node] = field(default_factory=dict)
-    policies: Mapping[Key, NetworkPolicy] = field(default_factory=dict)
+    policies: Mapping[NamespacedName, NetworkPolicy] = field(default_factory=dict)
     cluster_policies: Mapping[str, ClusterPolicy] = field(default_factory=dict)
-    services: Mapping[Key, PolicyService] = field(default_factory=dict)
+    services: Mapping[NamespacedName, PolicyService] = field(default_factory=dict)
     domains: Mapping[str, frozenset[IPAddress]] = field(default_factory=dict)
     """The learned addresses for each domain name or wildcard in the policies."""
-    endpoint_slices: Mapping[Key, EndpointSlice] = field(default_factory=dict)
-    identity: ClusterIdentity = ClusterIdentity()
+    endpoint_slices: Mapping[NamespacedName, EndpointSlice] = field(default_factory=dict)
+    cluster_identity: ClusterIdentity = ClusterIdentity()
     joined_endpoints: tuple[RemoteClusterEndpoint, ...] = ()

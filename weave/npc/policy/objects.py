@@ -19,7 +19,7 @@ from weave.npc.policy.fields import (
 )
 from weave.npc.policy.model import DEFAULT_SERVICE_ACCOUNT, SERVICE_ACCOUNT_LABEL, ContainerPort, Namespace, Node, Pod
 from weave.npc.policy.parts import parse_protocol
-from weave.npc.policy.selectors import SYNTAX, syntax_hint
+from weave.npc.policy.selectors import SYNTAX, label_syntax_hint
 
 NAME_LABEL = "kubernetes.io/metadata.name"
 """The API server sets this label on every namespace since Kubernetes 1.21."""
@@ -109,7 +109,7 @@ def namespace_of(metadata: Fields) -> str:
     if not is_label_value(name):
         raise ManifestError(
             f"metadata.namespace should be the name of a namespace, not {quote(name)}; "
-            f"{syntax_hint(name) or f'use {SYNTAX}'}"
+            f"{label_syntax_hint(name) or f'use {SYNTAX}'}"
         )
     return name
 

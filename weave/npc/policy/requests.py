@@ -136,7 +136,7 @@ def expanded_regex_length(expression: str) -> int:
     return lengths[0]
 
 
-def exclude_from_regex(pattern: str, excluded: str) -> str:
+def exclude_chars_from_regex(pattern: str, excluded: str) -> str:
     """Restrict a regex so that it cannot match any character in `excluded`.
 
     The HTTP proxy joins a request's fields into one string, and a match must not extend into the next field. A negated
@@ -242,7 +242,7 @@ def _is_full_match(pattern: str, value: str) -> bool:
 
 @lru_cache(1000)
 def _compile_regex(pattern: str) -> re.Pattern[str]:
-    return re.compile(exclude_from_regex(pattern, "\n"), re.ASCII)
+    return re.compile(exclude_chars_from_regex(pattern, "\n"), re.ASCII)
 
 
 def describe_request(pattern: ContentPattern) -> str:

@@ -93,7 +93,7 @@ def _check_label_key(key: str, field_path: str) -> str:
     if not is_label_key(key):
         raise ManifestError(
             f"{field_path} has the key {quote(key)}, which is not a valid label key; "
-            f"{syntax_hint(key) or 'write it like app or example.com/app'}"
+            f"{label_syntax_hint(key) or 'write it like app or example.com/app'}"
         )
     return key
 
@@ -102,12 +102,12 @@ def _check_label_value(value: str, field_path: str) -> str:
     if not is_label_value(value, MAX_LABEL_VALUE_CHARACTERS):
         raise ManifestError(
             f"{field_path} has the value {quote(value)}, which is not a valid label value; "
-            f"{syntax_hint(value) or f'a value has {SYNTAX}'}"
+            f"{label_syntax_hint(value) or f'a value has {SYNTAX}'}"
         )
     return value
 
 
-def syntax_hint(written: str) -> str:
+def label_syntax_hint(written: str) -> str:
     """Suggest a fix for an invalid name or label, such as one with stray quotes or a template placeholder."""
     if any(mark in written for mark in _PLACEHOLDERS):
         return "fill in the template first"
@@ -115,7 +115,7 @@ def syntax_hint(written: str) -> str:
     return f"write {quote(plain)}" if plain and plain != written and is_label_value(plain) else ""
 
 
-def selects(selector: Selector, subject: Labels) -> bool:
+def selector_matches(selector: Selector, subject: Labels) -> bool:
     """Return whether labels satisfy every requirement."""
     for requirement in selector.requirements:  # noqa: SIM110 - all() takes twice the time, and this runs very often
         if not matches_requirement(requirement, subject):

@@ -7,8 +7,8 @@ the pods that the service selects. For a service without a selector, they are th
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.npc.policy.model import ClusterSnapshot, Key, Operator, Requirement, Selector, ServicePeer
-from weave.npc.policy.selectors import make_selector, selects
+from weave.npc.policy.model import ClusterSnapshot, NamespacedName, Operator, Requirement, Selector, ServicePeer
+from weave.npc.policy.selectors import make_selector, selector_matches
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ def backends_of(peer: ServicePeer, cluster: ClusterSnapshot) -> ServiceBackends:
         for key, service in cluster.services.items()
         if peer.name in (None, key.name)
         and peer.namespace in (None, key.namespace)
-        and selects(peer.services, service.labels)
+        and selector_matches(peer.services, service.labels)
     }
     pods = tuple(
         (
@@ -45,7 +45,7 @@ def backends_of(peer: ServicePeer, cluster: ClusterSnapshot) -> ServiceBackends:
         frozenset(
             address
             for endpoint_slice in cluster.endpoint_slices.values()
-            if Key(endpoint_slice.namespace, endpoint_slice.service) in without_selector
+            if NamespacedName(endpoint_slice.namespace, endpoint_slice.service) in without_selector
             for address in endpoint_slice.addresses
         ),
     )

@@ -40,18 +40,18 @@ _Rules = Iterable[PolicyRule | TierRule] | None
 
 
 @dataclass(slots=True)
-class UnknownLabelGuard:
+class UnknownLabelDenyRules:
     """Adds the deny rules to a cluster. The result is cached, because the compiler compares policies by identity."""
 
-    _inputs: tuple[object, ...] = ()
+    _cache_key: tuple[object, ...] = ()
     _policies: dict[str, ClusterPolicy] = field(default_factory=dict)
 
-    def apply(self, cluster: ClusterSnapshot) -> ClusterSnapshot:
+    def add_deny_rules(self, cluster: ClusterSnapshot) -> ClusterSnapshot:
         """Return the cluster with the deny rules; unchanged if the labels of all pods are known."""
         if not any(LABELS_UNKNOWN in pod.labels for pod in cluster.pods.values()):
             return cluster
-        if (cluster.policies, cluster.cluster_policies) != self._inputs:
-            self._inputs = (cluster.policies, cluster.cluster_policies)
+        if (cluster.policies, cluster.cluster_policies) != self._cache_key:
+            self._cache_key = (cluster.policies, cluster.cluster_policies)
             added = {
                 policy.name: policy for policy in (_isolate_unknown_containers(cluster), *_deny_unknown_peers(cluster))
             }

@@ -32,12 +32,12 @@ def block_to_ranges(peer: CidrPeer) -> tuple[str, ...]:
         ranges.append((at, end))
     version = peer.block.version
     return tuple(
-        range_text(format_address(int_to_address(version, first)), format_address(int_to_address(version, last)))
+        format_nft_range(format_address(int_to_address(version, first)), format_address(int_to_address(version, last)))
         for first, last in ranges
         if first <= last
     )
 
 
-def range_text(first: str, last: str) -> str:
+def format_nft_range(first: str, last: str) -> str:
     """Format a range for nft."""
     return first if first == last else f"{first}-{last}"

@@ -37,26 +37,32 @@ from weave.npc.policy.model import (
     TierAction,
 )
 from weave.npc.policy.selectors import EVERYTHING
-from weave.npc.ruleset.blocks import block_to_ranges, range_text
-from weave.npc.ruleset.membership import DomainAddresses, NamedPortAddresses, NodeAddresses, PodAddresses, SetContents
+from weave.npc.ruleset.blocks import block_to_ranges, format_nft_range
+from weave.npc.ruleset.membership import (
+    DomainAddressesSpec,
+    NamedPortAddressesSpec,
+    NodeAddressesSpec,
+    PodAddressesSpec,
+    SetContents,
+)
 from weave.npc.ruleset.model import (
     ADDRESS,
     ADDRESS_PORT,
     Accept,
+    AddressInSetMatch,
     ConnectionSide,
     CountAndDrop,
     DenialReason,
     Goto,
-    IcmpRequest,
-    InSet,
-    IsHairpin,
-    IsProxied,
-    Log,
+    HairpinMatch,
+    HttpProxyMarkMatch,
+    IcmpTypeMatch,
+    LogAction,
     Match,
     NamedPortMatch,
     NftRule,
     NotInSet,
-    NotMasqueraded,
+    NotMasqueradedMatch,
     PolicyChain,
     PolicySet,
     PortRangeMatch,
@@ -64,15 +70,15 @@ from weave.npc.ruleset.model import (
     Return,
     RuleAction,
     SetType,
-    digest,
     peer_side,
+    short_hash,
 )
 
 MATCH_ALL: tuple[Match, ...] = ()
-ALL_PODS = PodAddresses(None, EVERYTHING, EVERYTHING)
-ALL_NODES = NodeAddresses(EVERYTHING)
-LOCAL_NODE = NodeAddresses(EVERYTHING, is_local=True)
-NODE_OBJECTS = NodeAddresses(EVERYTHING, has_mesh_addresses=False)
+ALL_PODS = PodAddressesSpec(None, EVERYTHING, EVERYTHING)
+ALL_NODES = NodeAddressesSpec(EVERYTHING)
+LOCAL_NODE = NodeAddressesSpec(EVERYTHING, is_local=True)
+NODE_OBJECTS = NodeAddressesSpec(EVERYTHING, has_mesh_addresses=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +101,7 @@ def compile_policy(
     """Return the chain that accepts the packets that a policy allows."""
     writer = _ChainWriter(direction, family, identity)
     for rule in (policy.egress if direction is Direction.EGRESS else policy.ingress) or ():
-        is_proxied = rule.requests is not None and direction is Direction.EGRESS
+        is_proxied = rule.allowed_requests is not None and direction is Direction.EGRESS
         for more in writer.proxied_egress_matches(rule.peers) if is_proxied else [MATCH_ALL]:
             writer.write_rules(
                 rule.peers, rule.ports, policy.namespace, Accept(), f"{policy.namespace}/{policy.name}", more
@@ -131,10 +137,10 @@ def deny_chain_name(tag: str) -> str:
 
 def deny_rules(direction: Direction, family: int, policy_names: str) -> tuple[str, tuple[NftRule, ...], DenialReason]:
     """Return the log tag, the nftables rules and the `DenialReason` for denying packets."""
-    tag = digest((direction.value, family, policy_names))
+    tag = short_hash((direction.value, family, policy_names))
     rules = (
-        NftRule((IsHairpin(),), Accept(), "a pod always reaches itself"),
-        NftRule((), Log(tag)),
+        NftRule((HairpinMatch(),), Accept(), "a pod always reaches itself"),
+        NftRule((), LogAction(tag)),
         NftRule((), CountAndDrop(direction)),
     )
     return tag, rules, DenialReason(direction, policy_names)
@@ -154,7 +160,7 @@ class _ChainWriter:
 
     def build_chain(self, prefix: str) -> CompiledChain:
         chain = PolicyChain(self._family, tuple(dict.fromkeys(self._rules)))
-        name = f"{prefix}-{digest((self._direction.value, chain))}"
+        name = f"{prefix}-{short_hash((self._direction.value, chain))}"
         return CompiledChain(name, chain, self._dynamic, self._constant, self._deny_chains)
 
     def verdict(self, action: TierAction, policy_names: str) -> RuleAction:
@@ -168,10 +174,10 @@ class _ChainWriter:
 
     def proxied_egress_matches(self, peers: Sequence[Peer] | None) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for the egress connections that are redirected to the HTTP proxy."""
-        yield (IsProxied(),)
+        yield (HttpProxyMarkMatch(),)
         if peers is None or not all(isinstance(peer, ExternalPeer) for peer in peers):
             pods = self._declare_dynamic_set("pods", ADDRESS[self._family], ALL_PODS)
-            yield InSet(ConnectionSide.DESTINATION, pods), NotMasqueraded(pods)
+            yield AddressInSetMatch(ConnectionSide.DESTINATION, pods), NotMasqueradedMatch(pods)
 
     def write_rules(
         self,
@@ -210,31 +216,31 @@ class _ChainWriter:
             side = peer_side(self._direction)
             local = self._declare_dynamic_set("nodes", ADDRESS[self._family], LOCAL_NODE)
             yield (
-                (InSet(side, local),)
+                (AddressInSetMatch(side, local),)
                 if peer.is_local
                 else (
-                    InSet(side, self._declare_dynamic_set("nodes", ADDRESS[self._family], ALL_NODES)),
+                    AddressInSetMatch(side, self._declare_dynamic_set("nodes", ADDRESS[self._family], ALL_NODES)),
                     NotInSet(side, local),
                 )
             )
             return
         if isinstance(peer, CidrPeer):
-            yield from ((InSet(peer_side(self._direction), name),) for name in self._cidr_set_names(peer))
+            yield from ((AddressInSetMatch(peer_side(self._direction), name),) for name in self._cidr_set_names(peer))
             return
         if isinstance(peer, PodPeer):
             home = namespace if peer.namespaces is None else None
             name = self._declare_dynamic_set(
-                "pods", ADDRESS[self._family], PodAddresses(home, peer.namespaces, peer.pods)
+                "pods", ADDRESS[self._family], PodAddressesSpec(home, peer.namespaces, peer.pods)
             )
         elif isinstance(peer, NodePeer):
-            name = self._declare_dynamic_set("nodes", ADDRESS[self._family], NodeAddresses(peer.nodes))
+            name = self._declare_dynamic_set("nodes", ADDRESS[self._family], NodeAddressesSpec(peer.nodes))
         elif isinstance(peer, ServicePeer):
             name = self._declare_dynamic_set("backends", ADDRESS[self._family], peer)
         elif isinstance(peer, DomainPeer):
-            name = self._declare_dynamic_set("names", ADDRESS[self._family], DomainAddresses(peer.names))
+            name = self._declare_dynamic_set("names", ADDRESS[self._family], DomainAddressesSpec(peer.names))
         else:
             return
-        yield (InSet(peer_side(self._direction), name),)
+        yield (AddressInSetMatch(peer_side(self._direction), name),)
 
     def _cluster_peer_matches(self, peer: ClusterPeer) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for the selected pods of the local cluster, and then of other clusters."""
@@ -243,12 +249,15 @@ class _ChainWriter:
         side = peer_side(self._direction)
         for ranges in self._other_cluster_sets() if may_select_other_clusters(peer, self._identity) else ():
             listed = self._declare_dynamic_set("joined", ADDRESS[self._family], peer)
-            yield InSet(side, ranges), (NotInSet if peer.is_in_deny_rule else InSet)(side, listed)
+            yield (
+                AddressInSetMatch(side, ranges),
+                (NotInSet if peer.is_in_deny_rule else AddressInSetMatch)(side, listed),
+            )
 
     def _cidr_set_names(self, peer: CidrPeer) -> Iterator[str]:
         """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
         if peer.block.version == self._family and (ranges := block_to_ranges(peer)):
-            name = f"block{self._family}-{digest(ranges)}"
+            name = f"block{self._family}-{short_hash(ranges)}"
             self._constant[name] = PolicySet(ADDRESS[self._family], frozenset(ranges), is_interval=True)
             yield name
 
@@ -269,27 +278,29 @@ class _ChainWriter:
                 yield (self._port_ranges(protocol, _merge_port_ranges(ranges)),)
         first, last = ICMP_TYPES[self._family]
         yield from (
-            (IcmpRequest(port.number),) for port in ports if isinstance(port, IcmpType) and first <= port.number <= last
+            (IcmpTypeMatch(port.number),)
+            for port in ports
+            if isinstance(port, IcmpType) and first <= port.number <= last
         )
         for port in ports:
             if not isinstance(port, NamedPort):
                 continue
             for protocol in Protocol if port.protocol is None else (port.protocol,):
                 name = self._declare_dynamic_set(
-                    "ports", ADDRESS_PORT[self._family], NamedPortAddresses(protocol, port.name)
+                    "ports", ADDRESS_PORT[self._family], NamedPortAddressesSpec(protocol, port.name)
                 )
                 yield (NamedPortMatch(protocol, name),)
 
     def _port_ranges(self, protocol: Protocol, ranges: tuple[tuple[int, int], ...]) -> Match:
         if len(ranges) == 1:
             return PortRangeMatch(protocol, ranges[0])
-        texts = [range_text(str(first), str(last)) for first, last in ranges]
-        name = f"port-{digest(texts)}"
+        texts = [format_nft_range(str(first), str(last)) for first, last in ranges]
+        name = f"port-{short_hash(texts)}"
         self._constant[name] = PolicySet(SetType.PORT, frozenset(texts), is_interval=True)
         return PortSetMatch(protocol, name)
 
     def _declare_dynamic_set(self, prefix: str, kind: SetType, spec: SetContents) -> str:
-        name = f"{prefix}{self._family}-{digest(_canonical_set_contents(spec))}"
+        name = f"{prefix}{self._family}-{short_hash(_canonical_set_contents(spec))}"
         self._dynamic[name] = (kind, self._family, spec)
         return name
 
@@ -307,9 +318,9 @@ def _merge_port_ranges(ranges: Sequence[tuple[int, int]]) -> tuple[tuple[int, in
 
 def _canonical_set_contents(spec: SetContents) -> object:
     """Return a representation of a set's contents that does not depend on hash order."""
-    if isinstance(spec, NamedPortAddresses):
+    if isinstance(spec, NamedPortAddressesSpec):
         return (spec.protocol.value, spec.name)
-    if isinstance(spec, NodeAddresses):
+    if isinstance(spec, NodeAddressesSpec):
         return _sorted_requirements(spec.nodes), spec.is_local, spec.has_mesh_addresses
     if isinstance(spec, ServicePeer):
         return spec.namespace, spec.name, _sorted_requirements(spec.services)
@@ -320,7 +331,7 @@ def _canonical_set_contents(spec: SetContents) -> object:
             _sorted_requirements(spec.pods.pods),
             spec.is_in_deny_rule,
         )
-    if isinstance(spec, DomainAddresses):
+    if isinstance(spec, DomainAddressesSpec):
         return spec.names
     return (
         spec.namespace,

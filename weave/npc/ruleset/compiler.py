@@ -20,7 +20,7 @@ from weave.npc.policy.model import (
     Direction,
     DomainPeer,
     ExternalPeer,
-    Key,
+    NamespacedName,
     NetworkPolicy,
     Operator,
     Pod,
@@ -28,10 +28,10 @@ from weave.npc.policy.model import (
     Selector,
     Tier,
 )
-from weave.npc.policy.selectors import selects
+from weave.npc.policy.selectors import selector_matches
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.chains import CompiledChain, compile_policy, compile_tier, deny_chain_name, deny_rules
-from weave.npc.ruleset.membership import NO_LABELS, DomainAddresses, PodAddresses, SetContents, SetMembership
+from weave.npc.ruleset.membership import NO_LABELS, DomainAddressesSpec, PodAddressesSpec, SetContents, SetMembership
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
@@ -42,12 +42,12 @@ from weave.npc.ruleset.model import (
     PolicyRuleset,
     PolicySet,
     SetType,
-    digest,
     dispatch_map_name,
     dns_server_set_name,
+    short_hash,
 )
 
-CLUSTER_NAME_SERVERS = PodAddresses(
+CLUSTER_NAME_SERVERS = PodAddressesSpec(
     "kube-system",
     None,
     Selector((Requirement("k8s-app", Operator.IN, frozenset({"kube-dns", "coredns", "node-local-dns"})),)),
@@ -59,7 +59,7 @@ CLUSTER_NAME_SERVERS = PodAddresses(
 class LocalPods:
     """The IP addresses on this host's weave bridge: those of each pod, and those that belong to no pod."""
 
-    pods: Mapping[Key, tuple[IPAddress, ...]] = field(default_factory=dict)
+    pods: Mapping[NamespacedName, tuple[IPAddress, ...]] = field(default_factory=dict)
     """The local pods that the source has reported, with their actual addresses."""
     non_pod_addresses: frozenset[IPAddress] = frozenset()
     """The addresses of endpoints that are not pods; no policy applies to them."""
@@ -68,10 +68,10 @@ class LocalPods:
 
 
 @dataclass(frozen=True, slots=True)
-class _PolicyProfile:
+class _SelectingPolicies:
     """The set of policies that select a pod in one direction. Pods with the same set share an nftables chain."""
 
-    admin: tuple[ClusterPolicy, ...] = ()
+    admin_policies: tuple[ClusterPolicy, ...] = ()
     policies: tuple[NetworkPolicy, ...] = ()
     baseline: tuple[ClusterPolicy, ...] = ()
 
@@ -79,14 +79,19 @@ class _PolicyProfile:
     def has_domains(self) -> bool:
         """Return whether any of these policies has an egress rule with domain names."""
         peers = (
-            *(peer for tiered in (*self.admin, *self.baseline) for rule in tiered.egress for peer in rule.peers),
+            *(
+                peer
+                for tiered in (*self.admin_policies, *self.baseline)
+                for rule in tiered.egress
+                for peer in rule.peers
+            ),
             *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()),
         )
         return any(isinstance(peer.addresses if isinstance(peer, ExternalPeer) else peer, DomainPeer) for peer in peers)
 
     @property
-    def identity(self) -> tuple[tuple[int, ...], ...]:
-        return tuple(tuple(map(id, part)) for part in (self.admin, self.policies, self.baseline))
+    def cache_key(self) -> tuple[tuple[int, ...], ...]:
+        return tuple(tuple(map(id, part)) for part in (self.admin_policies, self.policies, self.baseline))
 
 
 _PodClass = tuple[str, frozenset[tuple[str, str]]]
@@ -106,7 +111,7 @@ class _LocalPod:
     addresses: tuple[IPAddress, ...]
     nft_addresses: tuple[tuple[int, str], ...]
     """The family and the nft syntax of each address."""
-    profiles_by_address: tuple[tuple[str, str, _Identity, _PolicyProfile], ...]
+    profiles_by_address: tuple[tuple[str, str, _Identity, _SelectingPolicies], ...]
     """For each address and each direction that has policies: the address, the name of the map, and the profile."""
 
 
@@ -114,7 +119,7 @@ class _LocalPod:
 class _ChainsAndSets:
     """The chains and set definitions of a ruleset: the part that stays the same when pod addresses change."""
 
-    profiles: Mapping[_Identity, _PolicyProfile] = field(default_factory=dict)
+    profiles: Mapping[_Identity, _SelectingPolicies] = field(default_factory=dict)
     """The compiled profiles. They are kept alive so that their identities stay unique."""
     chain_names: dict[_Identity, str] = field(default_factory=dict)
     chains: dict[str, PolicyChain] = field(default_factory=dict)
@@ -139,14 +144,14 @@ class Compiler:
         self._indexed: tuple[object, ...] = ()
         self._by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._tiers: dict[Tier, list[ClusterPolicy]] = {}
-        self._local: dict[Key, _LocalPod] = {}
+        self._local: dict[NamespacedName, _LocalPod] = {}
         """The local pods of the last compilation, sorted."""
 
     def compile(self, cluster: ClusterSnapshot, local: LocalPods) -> PolicyRuleset:
         """Return the ruleset for this host."""
         self._membership.update(cluster, local.node)
-        if cluster.identity != self._identity:  # the compiled chains depend on it
-            self._identity = cluster.identity
+        if cluster.cluster_identity != self._identity:  # the compiled chains depend on it
+            self._identity = cluster.cluster_identity
             self._structure = _ChainsAndSets()
         self._reindex_policies(cluster)
         self._local = dict(self._local_pods(cluster, local))
@@ -172,15 +177,15 @@ class Compiler:
             self._structure.chains,
             dispatch,
             {family: frozenset(addresses) for family, addresses in policed.items()},
-            _admitted_addresses(self._local.values(), local.non_pod_addresses),
+            _admitted_ips_by_family(self._local.values(), local.non_pod_addresses),
             self._structure.denial_reasons,
             {family: frozenset(addresses) for family, addresses in resolving.items()},
             self._structure.domain_sets,
         )
 
-    def _local_pods(self, cluster: ClusterSnapshot, local: LocalPods) -> Iterator[tuple[Key, _LocalPod]]:
+    def _local_pods(self, cluster: ClusterSnapshot, local: LocalPods) -> Iterator[tuple[NamespacedName, _LocalPod]]:
         """Yield the local pods in sorted order. Only new and changed pods are compiled."""
-        classes: dict[_PodClass, dict[Direction, _PolicyProfile]] = {}
+        classes: dict[_PodClass, dict[Direction, _SelectingPolicies]] = {}
         for key, addresses in sorted(local.pods.items(), key=lambda entry: (entry[0].namespace, entry[0].name)):
             pod = cluster.pods.get(key)
             known = self._local.get(key)
@@ -216,32 +221,36 @@ class Compiler:
         ordered = sorted(cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
         self._tiers = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
-    def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _PolicyProfile]:
-        """Return the policies that select a pod, as one `_PolicyProfile` for each direction that has policies."""
+    def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _SelectingPolicies]:
+        """Return the policies that select a pod, as one `_SelectingPolicies` for each direction that has policies."""
         home = cluster.namespaces.get(pod.namespace)
         labels = NO_LABELS if home is None else home.labels
-        policies = [policy for policy in self._by_namespace.get(pod.namespace, ()) if selects(policy.pods, pod.labels)]
+        policies = [
+            policy for policy in self._by_namespace.get(pod.namespace, ()) if selector_matches(policy.pods, pod.labels)
+        ]
         tiers = {
             tier: [
-                policy for policy in policies if selects(policy.namespaces, labels) and selects(policy.pods, pod.labels)
+                policy
+                for policy in policies
+                if selector_matches(policy.namespaces, labels) and selector_matches(policy.pods, pod.labels)
             ]
             for tier, policies in self._tiers.items()
         }
         profiles = {
-            Direction.EGRESS: _PolicyProfile(
+            Direction.EGRESS: _SelectingPolicies(
                 tuple(policy for policy in tiers[Tier.ADMIN] if policy.egress),
                 tuple(policy for policy in policies if policy.egress is not None),
                 tuple(policy for policy in tiers[Tier.BASELINE] if policy.egress),
             ),
-            Direction.INGRESS: _PolicyProfile(
+            Direction.INGRESS: _SelectingPolicies(
                 tuple(policy for policy in tiers[Tier.ADMIN] if policy.ingress),
                 tuple(policy for policy in policies if policy.ingress is not None),
                 tuple(policy for policy in tiers[Tier.BASELINE] if policy.ingress),
             ),
         }
-        return {direction: profile for direction, profile in profiles.items() if profile != _PolicyProfile()}
+        return {direction: profile for direction, profile in profiles.items() if profile != _SelectingPolicies()}
 
-    def _build_chains_and_sets(self, profiles: Mapping[_Identity, _PolicyProfile]) -> _ChainsAndSets:
+    def _build_chains_and_sets(self, profiles: Mapping[_Identity, _SelectingPolicies]) -> _ChainsAndSets:
         made = _ChainsAndSets(profiles)
         users = Counter(
             (direction, family, id(policy))
@@ -258,7 +267,7 @@ class Compiler:
     def _compile_profile(
         self,
         structure: _ChainsAndSets,
-        profile: _PolicyProfile,
+        profile: _SelectingPolicies,
         direction: Direction,
         family: int,
         shared: Container[int],
@@ -270,8 +279,8 @@ class Compiler:
         loops whenever a map element with a jump is added.
         """
         rules = (
-            [NftRule((), Jump(self._compile_tier(structure, profile.admin, direction, family)))]
-            if profile.admin
+            [NftRule((), Jump(self._compile_tier(structure, profile.admin_policies, direction, family)))]
+            if profile.admin_policies
             else []
         )
         for policy in profile.policies:
@@ -286,7 +295,7 @@ class Compiler:
         elif profile.baseline:
             rules.append(NftRule((), Jump(self._compile_tier(structure, profile.baseline, direction, family))))
         chain = PolicyChain(family, tuple(rules))
-        name = f"{direction.value}-{digest(chain)}"
+        name = f"{direction.value}-{short_hash(chain)}"
         structure.chains[name] = chain
         return name
 
@@ -337,7 +346,7 @@ def _add_dns_interception(structure: _ChainsAndSets) -> None:
         structure.dynamic_sets[dns_server_set_name(family)] = (ADDRESS[family], family, CLUSTER_NAME_SERVERS)
     by_set: dict[tuple[str, int], list[str]] = {}
     for name, (_, family, contents) in structure.dynamic_sets.items():
-        for domain in contents.names if isinstance(contents, DomainAddresses) else ():
+        for domain in contents.names if isinstance(contents, DomainAddressesSpec) else ():
             by_set.setdefault((domain, family), []).append(name)
     structure.domain_sets = {key: tuple(names) for key, names in by_set.items()}
 
@@ -357,7 +366,7 @@ def _default_deny_rules(
 
 
 def _build_local_pod(
-    pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _PolicyProfile]
+    pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _SelectingPolicies]
 ) -> _LocalPod:
     texts = tuple((address.version, format_address(address)) for address in addresses)
     return _LocalPod(
@@ -365,14 +374,14 @@ def _build_local_pod(
         addresses,
         texts,
         tuple(
-            (text, dispatch_map_name(direction, family), (direction, family, profile.identity), profile)
+            (text, dispatch_map_name(direction, family), (direction, family, profile.cache_key), profile)
             for direction, profile in profiles.items()
             for family, text in texts
         ),
     )
 
 
-def _admitted_addresses(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:
+def _admitted_ips_by_family(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:
     texts = [
         *((address.version, format_address(address)) for address in others),
         *(entry for pod in pods for entry in pod.nft_addresses),

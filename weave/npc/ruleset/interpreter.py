@@ -10,20 +10,20 @@ from weave.addresses import IPAddress, ip_address
 from weave.npc.policy.model import ECHO_REQUEST, Direction, Protocol
 from weave.npc.ruleset.model import (
     Accept,
+    AddressInSetMatch,
     ConnectionSide,
     CountAndDrop,
     Goto,
-    IcmpRequest,
-    InSet,
-    IsHairpin,
-    IsProxied,
+    HairpinMatch,
+    HttpProxyMarkMatch,
+    IcmpTypeMatch,
     Jump,
-    Log,
+    LogAction,
     Match,
     NamedPortMatch,
     NftRule,
     NotInSet,
-    NotMasqueraded,
+    NotMasqueradedMatch,
     PolicyChain,
     PolicyRuleset,
     PolicySet,
@@ -35,7 +35,7 @@ from weave.npc.ruleset.model import (
 
 
 @dataclass(frozen=True, slots=True)
-class FirstPacket:
+class NewConnectionPacket:
     """The first packet of a connection, after DNAT.
 
     For ICMP, `port` is the ICMP type, except that the default of 0 stands for an echo request.
@@ -54,13 +54,13 @@ class DirectionOutcome:
     is_allowed: bool
     profile_chain: str | None = None
     """The chain for the address; None if no policy applies to it."""
-    comment: str = ""
+    deciding_rule_comment: str = ""
     """The comment of the deciding rule; empty if there is none."""
     denial_tags: tuple[str, ...] = ()
     """The tags of the reasons for a denial."""
 
 
-def trace(rules: PolicyRuleset, packet: FirstPacket, direction: Direction) -> DirectionOutcome:
+def simulate_packet(rules: PolicyRuleset, packet: NewConnectionPacket, direction: Direction) -> DirectionOutcome:
     """Simulate the nftables rules of one direction (ingress or egress) for a packet, and return the verdict."""
     address = packet.source if direction is Direction.EGRESS else packet.destination
     profile = rules.dispatch_maps.get(dispatch_map_name(direction, address.version), {}).get(str(address))
@@ -76,7 +76,9 @@ def trace(rules: PolicyRuleset, packet: FirstPacket, direction: Direction) -> Di
 _Decided = tuple[NftRule, tuple[str, ...]]
 
 
-def _run_chain(rules: PolicyRuleset, chain: PolicyChain, packet: FirstPacket, tags: tuple[str, ...]) -> _Decided | None:
+def _run_chain(
+    rules: PolicyRuleset, chain: PolicyChain, packet: NewConnectionPacket, tags: tuple[str, ...]
+) -> _Decided | None:
     """Run a packet through a chain; return the deciding rule and the tags logged so far, or None without a verdict."""
     assert chain.family == packet.source.version
     for rule in chain.rules:
@@ -87,7 +89,7 @@ def _run_chain(rules: PolicyRuleset, chain: PolicyChain, packet: FirstPacket, ta
                 return rule, tags
             case Return():
                 return None
-            case Log(tag):
+            case LogAction(tag):
                 tags = (*tags, tag)
             case Goto(name):
                 return _run_chain(rules, rules.chains[name], packet, tags)
@@ -98,16 +100,16 @@ def _run_chain(rules: PolicyRuleset, chain: PolicyChain, packet: FirstPacket, ta
     return None
 
 
-def _matches(rules: PolicyRuleset, match: Match, packet: FirstPacket) -> bool:
+def _matches(rules: PolicyRuleset, match: Match, packet: NewConnectionPacket) -> bool:
     match match:
-        case InSet(end, name):
+        case AddressInSetMatch(end, name):
             return _set_contains(
                 rules.sets[name], packet.source if end is ConnectionSide.SOURCE else packet.destination
             )
-        case IsProxied() | NotMasqueraded():
+        case HttpProxyMarkMatch() | NotMasqueradedMatch():
             return True
         case NotInSet(end, name):
-            return not _matches(rules, InSet(end, name), packet)
+            return not _matches(rules, AddressInSetMatch(end, name), packet)
         case PortRangeMatch(protocol, ports):
             return packet.protocol is protocol and (ports is None or ports[0] <= packet.port <= ports[1])
         case PortSetMatch(protocol, name):
@@ -117,9 +119,9 @@ def _matches(rules: PolicyRuleset, match: Match, packet: FirstPacket) -> bool:
             )
         case NamedPortMatch(protocol, name):
             return packet.protocol is protocol and f"{packet.destination} . {packet.port}" in rules.sets[name].elements
-        case IcmpRequest(number):
+        case IcmpTypeMatch(number):
             return packet.protocol is None and number == (packet.port or ECHO_REQUEST[packet.source.version])
-        case IsHairpin():
+        case HairpinMatch():
             return (
                 packet.source == packet.destination
                 and str(packet.source) in rules.policy_selected_addresses[packet.source.version]

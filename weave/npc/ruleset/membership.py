@@ -16,8 +16,8 @@ from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterPeer,
     ClusterSnapshot,
-    Key,
     Labels,
+    NamespacedName,
     Node,
     Operator,
     Pod,
@@ -25,7 +25,7 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
 )
-from weave.npc.policy.selectors import selects
+from weave.npc.policy.selectors import selector_matches
 from weave.npc.policy.services import ServiceBackends, backends_of
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.model import FAMILIES
@@ -38,7 +38,7 @@ NO_LABELS: Labels = {}
 
 
 @dataclass(frozen=True, slots=True)
-class PodAddresses:
+class PodAddressesSpec:
     """The addresses of the pods that match a selector, in one namespace or in the selected namespaces."""
 
     namespace: str | None
@@ -47,7 +47,7 @@ class PodAddresses:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeAddresses:
+class NodeAddressesSpec:
     """The addresses of the nodes that match a selector."""
 
     nodes: Selector
@@ -57,7 +57,7 @@ class NodeAddresses:
 
 
 @dataclass(frozen=True, slots=True)
-class NamedPortAddresses:
+class NamedPortAddressesSpec:
     """The `address . port` pairs of the pods that define a named port."""
 
     protocol: Protocol
@@ -65,14 +65,14 @@ class NamedPortAddresses:
 
 
 @dataclass(frozen=True, slots=True)
-class DomainAddresses:
+class DomainAddressesSpec:
     """The learned addresses of domain names."""
 
     names: tuple[str, ...]
 
 
-Counted = PodAddresses | NodeAddresses | NamedPortAddresses
-SetContents = Counted | DomainAddresses | ServicePeer | ClusterPeer
+Counted = PodAddressesSpec | NodeAddressesSpec | NamedPortAddressesSpec
+SetContents = Counted | DomainAddressesSpec | ServicePeer | ClusterPeer
 
 
 @dataclass(eq=False, slots=True)
@@ -105,7 +105,7 @@ class SetMembership:
         self._groups: dict[Counted, _RefCountedSet] = {}
         self._by_hint: dict[tuple[str | None, Pair | None], dict[_RefCountedSet, None]] = {}
         self._ports: dict[str, dict[Protocol, _RefCountedSet]] = {}
-        self._pods: dict[str, dict[Pair | None, dict[Key, None]]] = {}
+        self._pods: dict[str, dict[Pair | None, dict[NamespacedName, None]]] = {}
         """The pods by namespace and label. The label None lists all pods of the namespace."""
         self._resolved: dict[tuple[SetContents, int], tuple[list[object], frozenset[str]]] = {}
         """For each set of domain names, services or other clusters: its inputs, and the elements built from them."""
@@ -130,7 +130,9 @@ class SetMembership:
                 self._update_pod_in_sets(cluster.pods[key], _namespace_labels(cluster, key.namespace), +1)
         if node != self._node:
             self._node = node
-            self._groups = {spec: group for spec, group in self._groups.items() if not isinstance(spec, NodeAddresses)}
+            self._groups = {
+                spec: group for spec, group in self._groups.items() if not isinstance(spec, NodeAddressesSpec)
+            }
         if old.services is not cluster.services or old.endpoint_slices is not cluster.endpoint_slices:
             self._backends = {}
         if old.nodes is not cluster.nodes:
@@ -138,7 +140,7 @@ class SetMembership:
 
     def elements(self, spec: SetContents, family: int) -> frozenset[str]:
         """Return the elements of a set; an unchanged set is returned as the same object."""
-        if isinstance(spec, DomainAddresses):
+        if isinstance(spec, DomainAddressesSpec):
             return self._domain_elements(spec, family)
         if isinstance(spec, ServicePeer):
             return self._service_elements(spec, family)
@@ -149,7 +151,7 @@ class SetMembership:
             group = self._create_set(spec)
         return group.elements(family)
 
-    def _domain_elements(self, spec: DomainAddresses, family: int) -> frozenset[str]:
+    def _domain_elements(self, spec: DomainAddressesSpec, family: int) -> frozenset[str]:
         parts = [self._cluster.domains.get(name, frozenset()) for name in spec.names]
         known = self._resolved.get((spec, family))
         if known is None or not all(map(is_, known[0], parts)):
@@ -175,7 +177,9 @@ class SetMembership:
         if spec not in self._backends:
             self._backends[spec] = backends_of(spec, self._cluster)
         backends = self._backends[spec]
-        pods = [self.elements(PodAddresses(namespace, None, selector), family) for namespace, selector in backends.pods]
+        pods = [
+            self.elements(PodAddressesSpec(namespace, None, selector), family) for namespace, selector in backends.pods
+        ]
         known = self._resolved.get((spec, family))
         if known is None or not all(map(is_, known[0], [backends, *pods])):
             elements = frozenset(
@@ -189,26 +193,26 @@ class SetMembership:
         kept = set(used)
         self._backends = {spec: backends for spec, backends in self._backends.items() if spec in kept}
         kept.update(
-            PodAddresses(namespace, None, selector)
+            PodAddressesSpec(namespace, None, selector)
             for backends in self._backends.values()
             for namespace, selector in backends.pods
         )
         self._resolved = {key: cached for key, cached in self._resolved.items() if key[0] in kept}
         for spec in [spec for spec in self._groups if spec not in kept]:
             group = self._groups.pop(spec)
-            if isinstance(spec, PodAddresses):
+            if isinstance(spec, PodAddressesSpec):
                 for hint in _selector_index_keys(spec.pods):
                     _remove_from_index(self._by_hint, (spec.namespace, hint), group)
-            elif isinstance(spec, NamedPortAddresses):
+            elif isinstance(spec, NamedPortAddressesSpec):
                 _remove_from_index(self._ports, spec.name, spec.protocol)
 
     def _create_set(self, spec: Counted) -> _RefCountedSet:
         group = self._groups[spec] = _RefCountedSet(spec)
-        if isinstance(spec, NodeAddresses):
+        if isinstance(spec, NodeAddressesSpec):
             for node in self._cluster.nodes.values():
                 _update_node_refcounts(group, node, self._node, +1)
             return group
-        if isinstance(spec, NamedPortAddresses):
+        if isinstance(spec, NamedPortAddressesSpec):
             self._ports.setdefault(spec.name, {})[spec.protocol] = group
             for pod in self._cluster.pods.values():
                 _update_named_port_refcounts(group, spec, pod, +1)
@@ -221,11 +225,11 @@ class SetMembership:
             )
         return group
 
-    def _candidate_pods(self, spec: PodAddresses) -> Iterator[Key]:
+    def _candidate_pods(self, spec: PodAddressesSpec) -> Iterator[NamespacedName]:
         """Yield each pod that may match the selectors in `spec`, once."""
         hints = _selector_index_keys(spec.pods)
         for name in self._pods if spec.namespace is None else (spec.namespace,):
-            if spec.namespaces is None or selects(spec.namespaces, _namespace_labels(self._cluster, name)):
+            if spec.namespaces is None or selector_matches(spec.namespaces, _namespace_labels(self._cluster, name)):
                 for hint in hints:
                     yield from self._pods.get(name, {}).get(hint, ())
 
@@ -236,15 +240,15 @@ class SetMembership:
             for pair in (None, *pod.labels.items()):
                 groups.update(self._by_hint.get((home, pair), {}))
         for group in groups:
-            assert isinstance(group.spec, PodAddresses)
+            assert isinstance(group.spec, PodAddressesSpec)
             _update_pod_refcounts(group, group.spec, pod, namespace, delta)
         for name in {port.name for port in pod.ports}:
             for group in self._ports.get(name, {}).values():
-                assert isinstance(group.spec, NamedPortAddresses)
+                assert isinstance(group.spec, NamedPortAddressesSpec)
                 _update_named_port_refcounts(group, group.spec, pod, delta)
 
     def _index_pod(self, pod: Pod, delta: int) -> None:
-        key = Key(pod.namespace, pod.name)
+        key = NamespacedName(pod.namespace, pod.name)
         index = self._pods.setdefault(pod.namespace, {})
         for place in (None, *pod.labels.items()):
             if delta > 0:
@@ -256,7 +260,7 @@ class SetMembership:
 
     def _update_nodes(self, old: Mapping[str, Node], new: Mapping[str, Node]) -> None:
         for group in self._groups.values():
-            if not isinstance(group.spec, NodeAddresses):
+            if not isinstance(group.spec, NodeAddressesSpec):
                 continue
             for name in _changed_keys(old, new):
                 if name in old:
@@ -301,16 +305,18 @@ def _namespace_labels(cluster: ClusterSnapshot, namespace: str) -> Labels:
     return NO_LABELS if namespace_object is None else namespace_object.labels
 
 
-def _update_pod_refcounts(group: _RefCountedSet, spec: PodAddresses, pod: Pod, namespace: Labels, delta: int) -> None:
-    if pod.host_network or spec.namespace not in (None, pod.namespace) or not selects(spec.pods, pod.labels):
+def _update_pod_refcounts(
+    group: _RefCountedSet, spec: PodAddressesSpec, pod: Pod, namespace: Labels, delta: int
+) -> None:
+    if pod.host_network or spec.namespace not in (None, pod.namespace) or not selector_matches(spec.pods, pod.labels):
         return
-    if spec.namespaces is not None and not selects(spec.namespaces, namespace):
+    if spec.namespaces is not None and not selector_matches(spec.namespaces, namespace):
         return
     for address in pod.addresses:
         group.add(address.version, format_address(address), delta)
 
 
-def _update_named_port_refcounts(group: _RefCountedSet, spec: NamedPortAddresses, pod: Pod, delta: int) -> None:
+def _update_named_port_refcounts(group: _RefCountedSet, spec: NamedPortAddressesSpec, pod: Pod, delta: int) -> None:
     if pod.host_network:
         return
     for port in pod.ports:
@@ -320,8 +326,8 @@ def _update_named_port_refcounts(group: _RefCountedSet, spec: NamedPortAddresses
 
 
 def _update_node_refcounts(group: _RefCountedSet, node: Node, local: str, delta: int) -> None:
-    assert isinstance(group.spec, NodeAddresses)
-    if not selects(group.spec.nodes, node.labels) or (group.spec.is_local and node.name != local):
+    assert isinstance(group.spec, NodeAddressesSpec)
+    if not selector_matches(group.spec.nodes, node.labels) or (group.spec.is_local and node.name != local):
         return
     for address in node.all_addresses if group.spec.has_mesh_addresses else node.addresses:
         group.add(address.version, format_address(address), delta)

@@ -55,7 +55,7 @@ class PolicySet:
 
 
 @dataclass(frozen=True, slots=True)
-class InSet:
+class AddressInSetMatch:
     """Matches if the connection's source or destination address is in a set."""
 
     side: ConnectionSide
@@ -90,14 +90,14 @@ class NamedPortMatch:
 
 
 @dataclass(frozen=True, slots=True)
-class IcmpRequest:
+class IcmpTypeMatch:
     """Matches a connection that started with an ICMP or ICMPv6 request of this type."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
-class IsHairpin:
+class HairpinMatch:
     """Matches a packet from a pod of this host to itself."""
 
 
@@ -110,12 +110,12 @@ class NotInSet:
 
 
 @dataclass(frozen=True, slots=True)
-class IsProxied:
+class HttpProxyMarkMatch:
     """Matches a connection that is marked as going to or coming from the HTTP proxy."""
 
 
 @dataclass(frozen=True, slots=True)
-class NotMasqueraded:
+class NotMasqueradedMatch:
     """Matches a connection that is not masqueraded, and so can be redirected to the HTTP proxy at a bridge port."""
 
     pod_set_name: str
@@ -123,15 +123,15 @@ class NotMasqueraded:
 
 
 Match = (
-    IsProxied
-    | NotMasqueraded
-    | InSet
+    HttpProxyMarkMatch
+    | NotMasqueradedMatch
+    | AddressInSetMatch
     | NotInSet
     | PortRangeMatch
     | PortSetMatch
     | NamedPortMatch
-    | IcmpRequest
-    | IsHairpin
+    | IcmpTypeMatch
+    | HairpinMatch
 )
 
 
@@ -163,7 +163,7 @@ class Goto:
 
 
 @dataclass(frozen=True, slots=True)
-class Log:
+class LogAction:
     """Log the packet with a tag, subject to a rate limit, and continue with the next rule."""
 
     tag: str
@@ -176,7 +176,7 @@ class CountAndDrop:
     direction: Direction
 
 
-RuleAction = Accept | Return | Jump | Goto | Log | CountAndDrop
+RuleAction = Accept | Return | Jump | Goto | LogAction | CountAndDrop
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +300,6 @@ def admitted_set_name(family: int) -> str:
     return f"admitted{family}"
 
 
-def digest(value: object) -> str:
+def short_hash(value: object) -> str:
     """Return a short hash of a value's representation."""
     return blake2s(repr(value).encode(), digest_size=DIGEST_BYTES).hexdigest()

@@ -28,27 +28,27 @@ from weave.nft.hooks import (
     hook_declaration,
 )
 from weave.npc.policy.model import Direction
-from weave.npc.ruleset.blocks import range_text
+from weave.npc.ruleset.blocks import format_nft_range
 from weave.npc.ruleset.changes import RulesetChange, SetElement, hairpin_elements
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
     PAIR,
     Accept,
+    AddressInSetMatch,
     ConnectionSide,
     CountAndDrop,
     Goto,
-    IcmpRequest,
-    InSet,
-    IsHairpin,
-    IsProxied,
+    HairpinMatch,
+    HttpProxyMarkMatch,
+    IcmpTypeMatch,
     Jump,
-    Log,
+    LogAction,
     Match,
     NamedPortMatch,
     NftRule,
     NotInSet,
-    NotMasqueraded,
+    NotMasqueradedMatch,
     PolicyChain,
     PolicyRuleset,
     PolicySet,
@@ -106,7 +106,7 @@ def render_ruleset(
             )
     if ruleset.diverts_dns_replies:
         lines += _dns_diversion_lines(ruleset, is_reading_dns_replies=is_reading_dns_replies)
-    lines += _admission_lines(ruleset, port_prefix, multicast=multicast)
+    lines += _admission_rule_lines(ruleset, port_prefix, multicast=multicast)
     return "\n".join(lines) + "\n"
 
 
@@ -114,14 +114,14 @@ def render_nflog_probe() -> str:
     """Return a transaction that tests whether the kernel supports packet logging."""
     return (
         f"add table inet weave-npc-try\nadd chain inet weave-npc-try probe\n"
-        f"add rule inet weave-npc-try probe {_render_verdict(Log('try'))}\n"
+        f"add rule inet weave-npc-try probe {_render_verdict(LogAction('try'))}\n"
     )
 
 
 def strip_log_rules(ruleset: PolicyRuleset) -> PolicyRuleset:
     """Return the ruleset without its log rules, for kernels that do not support NFLOG."""
     chains = {
-        name: replace(chain, rules=tuple(rule for rule in chain.rules if not isinstance(rule.verdict, Log)))
+        name: replace(chain, rules=tuple(rule for rule in chain.rules if not isinstance(rule.verdict, LogAction)))
         for name, chain in ruleset.chains.items()
     }
     return replace(ruleset, chains=chains)
@@ -240,7 +240,7 @@ def _multicast_lines(chain: str, bridge: str, *, multicast: bool) -> Iterator[st
         )
 
 
-def _admission_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
+def _admission_rule_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
     """Yield the rules that limit container ports to ARP and to the IP traffic of the addresses in `admitted_addresses`.
 
     All other protocols are dropped, because policies cannot filter them.
@@ -296,11 +296,11 @@ def render_rule(rule: NftRule, family: int) -> str:
 def _render_match(match: Match, family: int) -> str:
     reached = _conntrack_address(ConnectionSide.DESTINATION).format(_PROTOCOL[family])
     match match:
-        case InSet(end, name):
+        case AddressInSetMatch(end, name):
             return f"{_conntrack_address(end).format(_PROTOCOL[family])} @{name}"
-        case IsProxied():  # unless the host has applied DNAT after the proxy
+        case HttpProxyMarkMatch():  # unless the host has applied DNAT after the proxy
             return f"meta mark & {FROM_PROXY} == {FROM_PROXY} ct status & dnat != dnat"
-        case NotMasqueraded(
+        case NotMasqueradedMatch(
             pods
         ):  # not `ct status snat`, which is also set when NAT changes only a clashing source port
             return f"meta mark & {FROM_PROXY} == 0 ct reply {_PROTOCOL[family]} daddr @{pods}"
@@ -310,14 +310,14 @@ def _render_match(match: Match, family: int) -> str:
             return f"meta l4proto {protocol.value.lower()}"
         case PortRangeMatch(protocol, ports):
             assert ports is not None
-            return f"meta l4proto {protocol.value.lower()} ct reply proto-src {range_text(*map(str, ports))}"
+            return f"meta l4proto {protocol.value.lower()} ct reply proto-src {format_nft_range(*map(str, ports))}"
         case PortSetMatch(protocol, name):
             return f"meta l4proto {protocol.value.lower()} ct reply proto-src @{name}"
         case NamedPortMatch(protocol, name):
             return f"meta l4proto {protocol.value.lower()} {reached} . ct reply proto-src @{name}"
-        case IcmpRequest(number):  # conntrack stores the request's type and code in place of the destination port
+        case IcmpTypeMatch(number):  # conntrack stores the request's type and code in place of the destination port
             return f"meta l4proto {_ICMP[family]} ct original proto-dst {number << 8}-{number << 8 | 0xFF}"
-        case IsHairpin():
+        case HairpinMatch():
             source = _conntrack_address(ConnectionSide.SOURCE).format(_PROTOCOL[family])
             return f"{source} . {reached} @{hairpin_set_name(family)}"
         case never:
@@ -334,7 +334,7 @@ def _render_verdict(verdict: RuleAction) -> str:
             return f"jump {chain}"
         case Goto(chain):
             return f"goto {chain}"
-        case Log(tag):
+        case LogAction(tag):
             return (
                 f"limit rate {REPORTS_PER_S}/second burst {REPORTS_PER_S} packets "
                 f"log prefix {_quote(tag)} group {POLICY_REPORTS} snaplen {REPORT_BYTES}"

@@ -26,14 +26,14 @@ from weave.npc.policy.model import (
     Direction,
     DomainPeer,
     ExternalPeer,
-    Key,
+    NamespacedName,
     NetworkPolicy,
     NodePeer,
     Pod,
     PolicyRule,
     ServerNamePattern,
 )
-from weave.npc.ruleset.blocks import format_address, range_text
+from weave.npc.ruleset.blocks import format_address, format_nft_range
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.model import FAMILIES
 
@@ -100,7 +100,7 @@ def strip_http_rules(cluster: ClusterSnapshot) -> ClusterSnapshot:
 
 
 def _drop_http_rules(rules: tuple[PolicyRule, ...] | None) -> tuple[PolicyRule, ...] | None:
-    return None if rules is None else tuple(rule for rule in rules if rule.requests is None)
+    return None if rules is None else tuple(rule for rule in rules if rule.allowed_requests is None)
 
 
 def compile_http_rules(cluster: ClusterSnapshot, local: LocalPods) -> HttpRuleset:
@@ -108,8 +108,8 @@ def compile_http_rules(cluster: ClusterSnapshot, local: LocalPods) -> HttpRulese
     if not any(map(has_http_rules, cluster.policies.values())):
         return HttpRuleset()
     everything = PolicyIndex(cluster)
-    servers, clients, _ = _compile_direction(everything, local, Direction.INGRESS)
-    senders, outside, domains = _compile_direction(everything, local, Direction.EGRESS)
+    servers, clients, _ = _compile_http_rules(everything, local, Direction.INGRESS)
+    senders, outside, domains = _compile_http_rules(everything, local, Direction.EGRESS)
     return HttpRuleset(servers, clients, senders, outside, domains)
 
 
@@ -117,7 +117,7 @@ _Ports = Mapping[tuple[IPAddress, int], PortHttpRules]
 _Peers = Mapping[IPNetwork, int]
 
 
-def _compile_direction(
+def _compile_http_rules(
     everything: PolicyIndex, local: LocalPods, direction: Direction
 ) -> tuple[_Ports, _Peers, frozenset[str]]:
     """Compute the local pods' HTTP rules for one direction.
@@ -126,13 +126,13 @@ def _compile_direction(
     """
     cluster = everything.cluster
     pod_ports: list[tuple[IPAddress, int, Pod]] = []
-    relevant: dict[Key, NetworkPolicy] = {}
+    relevant: dict[NamespacedName, NetworkPolicy] = {}
     for key in sorted(local.pods, key=str):
         pod = cluster.pods.get(key)
         governing = [] if pod is None or pod.host_network else everything.selecting_policies(pod, direction)
         if pod is None or not any(has_http_rules(policy, direction) for policy in governing):
             continue
-        relevant |= {Key(policy.namespace, policy.name): policy for policy in governing}
+        relevant |= {NamespacedName(policy.namespace, policy.name): policy for policy in governing}
         pod_ports += [
             (address, port, pod)
             for address in local.pods[key]
@@ -158,7 +158,7 @@ def _compile_direction(
         name
         for policy in relevant.values()
         for rule in rules_of(policy, direction) or ()
-        if rule.requests
+        if rule.allowed_requests
         for peer in rule.peers or ()
         if isinstance(peer, ExternalPeer) and isinstance(peer.addresses, DomainPeer)
         for name in peer.addresses.names
@@ -205,7 +205,7 @@ class _HttpRuleCompiler:
         alike: dict[tuple[int, int], PortHttpRules | None] = {}
         ports = {}
         for address, port, pod in pod_ports:
-            key = (places[str(Key(pod.namespace, pod.name))], port)
+            key = (places[str(NamespacedName(pod.namespace, pod.name))], port)
             if key not in alike:
                 alike[key] = self._compile_port(*key)
             requests = alike[key]
@@ -284,7 +284,7 @@ def _merge_peer_groups(ports: _Ports, peers: _Peers, family: int) -> tuple[_Port
 def _endpoint_group_cidrs(group: EndpointGroup, cluster: ClusterSnapshot, family: int) -> list[IPNetwork]:
     if group.kind is GroupKind.ADDRESSES:
         return [ip_network(member) if "/" in member else EVERYWHERE[family] for member in group.members]
-    pods = (cluster.pods[Key(*member.split("/", 1))] for member in group.members)
+    pods = (cluster.pods[NamespacedName(*member.split("/", 1))] for member in group.members)
     return [
         ip_network(format_address(address)) for pod in pods for address in pod.addresses if address.version == family
     ]
@@ -324,6 +324,6 @@ def _endpoint_group_ip_ranges(clients: Mapping[IPNetwork, int], groups: set[int]
         else:
             ranges.append((first, end))
     return tuple(
-        range_text(*(format_address(int_to_address(family, number)) for number in (first, end - 1)))
+        format_nft_range(*(format_address(int_to_address(family, number)) for number in (first, end - 1)))
         for first, end in ranges
     )

@@ -41,15 +41,15 @@ from weave.nft.hooks import (
     UNSTEERED,
     hook_declaration,
 )
-from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, FAMILIES, ProxyRedirects, digest
+from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, FAMILIES, ProxyRedirects, short_hash
 from weave.npc.ruleset.steering_support import (
     PROTOCOL,
-    bypass_guard_lines,
     create_set_or_map_commands,
     family_of,
     inet_table_lines,
     mark_match,
     mark_statement,
+    proxy_bypass_guard_commands,
 )
 
 MAX_PORTS_PER_CHAIN = 255
@@ -115,7 +115,7 @@ def proxy_redirect_commands(
     for name, (kind, elements) in _sets_and_maps(new).items():
         yield from create_set_or_map_commands(STEERING, name, kind, elements)
     yield from (f"add rule {STEERING} {name} {rule}" for name, rules in chains.items() for rule in rules)
-    yield from bypass_guard_lines(new)
+    yield from proxy_bypass_guard_commands(new)
     yield from inet_table_lines(new)
 
 
@@ -139,7 +139,7 @@ def _clear_except_connection_sets(table_schema: Mapping[str, object]) -> Iterato
 
 
 def _range_set_names(collections: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
-    return {ranges: digest(ranges) for ranges in sorted(set(collections.values()))}
+    return {ranges: short_hash(ranges) for ranges in sorted(set(collections.values()))}
 
 
 def _bridge_port_base_chains(new: ProxyRedirects) -> Iterator[tuple[str, str, list[str]]]:

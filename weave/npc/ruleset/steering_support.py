@@ -103,7 +103,7 @@ def _masquerade_elements(new: ProxyRedirects, family: int) -> Iterator[str]:
             yield f"{host} . {server}"
 
 
-def bypass_guard_lines(new: ProxyRedirects) -> Iterator[str]:
+def proxy_bypass_guard_commands(new: ProxyRedirects) -> Iterator[str]:
     """Yield the nft commands that keep traffic from bypassing the HTTP proxy on a new bridge port.
 
     Until the port has its redirect rules, connections that HTTP rules should filter are dropped on that port.

@@ -14,9 +14,9 @@ from weave.kube import reflector, resource
 from weave.kube.client import KubeClient, open_client
 from weave.kube.config import ApiConfig
 from weave.kube.events import EventPoster, KubeEvent
-from weave.kube.resource import Resource
+from weave.kube.resource import ApiResource
 from weave.kube.watch import list_and_watch
-from weave.npc.policy.model import ClusterPolicy, CombinedPolicy, NetworkPolicy
+from weave.npc.policy.model import ClusterPolicy, NetworkPolicy, TranslatedCiliumPolicy
 from weave.npc.source.store import (
     Deliver,
     ObjectChanged,
@@ -60,7 +60,7 @@ SELECTIONS = {
 
 
 @dataclass(slots=True)
-class WatchTracker:
+class WatchHealthTracker:
     """Tracks the watches of all resource kinds, to report when all are synced and whether all are healthy."""
 
     unsynced_kinds: set[str]
@@ -68,14 +68,14 @@ class WatchTracker:
     errors: dict[str, str] = field(default_factory=dict)
     absent_kinds: dict[str, str] = field(default_factory=dict)
     """A status message for each kind that is not installed."""
-    skipped_kinds: set[Resource] = field(default_factory=set)
+    skipped_kinds: set[ApiResource] = field(default_factory=set)
     """The kinds that are forbidden or not installed."""
 
-    def translate(self, kind: Resource, changes: Sequence[reflector.Change]) -> list[SourceChange]:
+    def translate(self, kind: ApiResource, changes: Sequence[reflector.Change]) -> list[SourceChange]:
         """Convert the watch events of one resource kind to the `SourceChange` values that the policy store applies."""
         return [translated for change in changes for translated in self._translate(kind, change)]
 
-    def _translate(self, kind: Resource, change: reflector.Change) -> list[SourceChange]:
+    def _translate(self, kind: ApiResource, change: reflector.Change) -> list[SourceChange]:
         match change:
             case reflector.Upsert(key, value):
                 manifest = {"apiVersion": f"{kind.group}/{kind.version}".lstrip("/"), "kind": kind.kind, **value}
@@ -101,7 +101,7 @@ class WatchTracker:
                     return self._skip_kind(kind)
                 return [self._source_state()]
 
-    def _skip_kind(self, kind: Resource) -> list[SourceChange]:
+    def _skip_kind(self, kind: ApiResource) -> list[SourceChange]:
         """Skip a resource kind that weave-npc cannot list, because an outdated RBAC role lacks the permission."""
         self.errors.pop(kind.plural, None)
         self.absent_kinds[kind.plural] = (
@@ -119,14 +119,14 @@ class WatchTracker:
         )
 
 
-def _set_or_clear_message(notes: dict[str, str], kind: Resource, message: str, *, applies: bool) -> None:
+def _set_or_clear_message(notes: dict[str, str], kind: ApiResource, message: str, *, applies: bool) -> None:
     notes.pop(kind.plural, None)
     if applies:
         notes[kind.plural] = message
 
 
 @dataclass(frozen=True, slots=True)
-class KubernetesSource:
+class KubernetesPolicySource:
     """The policy source that watches the API server."""
 
     config: ApiConfig
@@ -135,7 +135,7 @@ class KubernetesSource:
 
     async def run(self, deliver: Deliver) -> None:
         """Watch every resource kind that policies depend on, and pass the changes to `deliver`; never returns."""
-        progress = WatchTracker({kind.plural for kind in KINDS})
+        progress = WatchHealthTracker({kind.plural for kind in KINDS})
         async with open_client(self.config, USER_AGENT) as client, trio.open_nursery() as nursery:
             poster = EventPoster(client, USER_AGENT, self.node)
             nursery.start_soon(poster.run)
@@ -153,20 +153,22 @@ def report_problems(changes: Sequence[SourceChange], report: Callable[[KubeEvent
     for change in changes:
         if isinstance(change, ObjectChanged) and change.identity.kind in POLICIES:
             value = change.value
-            problems = value.problems if isinstance(value, NetworkPolicy | ClusterPolicy | CombinedPolicy) else ()
+            problems = (
+                value.problems if isinstance(value, NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy) else ()
+            )
             message = " ".join(problems) or change.error
             if message:
                 report(KubeEvent(change.original, REASON, message))
 
 
 async def _watch_kind(
-    client: KubeClient, kind: Resource, forward: Callable[[Sequence[reflector.Change]], Awaitable[None]]
+    client: KubeClient, kind: ApiResource, forward: Callable[[Sequence[reflector.Change]], Awaitable[None]]
 ) -> None:
     await list_and_watch(client, kind, forward, may_be_absent=kind in MAY_BE_ABSENT, selection=SELECTIONS.get(kind))
 
 
 def _make_change_forwarder(
-    kind: Resource, progress: WatchTracker, deliver: Deliver
+    kind: ApiResource, progress: WatchHealthTracker, deliver: Deliver
 ) -> Callable[[Sequence[reflector.Change]], Awaitable[None]]:
     async def forward(changes: Sequence[reflector.Change]) -> None:
         translated = progress.translate(kind, changes)
@@ -177,6 +179,6 @@ def _make_change_forwarder(
     return forward
 
 
-def _to_object_key(kind: Resource, key: str) -> ObjectKey:
+def _to_object_key(kind: ApiResource, key: str) -> ObjectKey:
     namespace, _, name = key.rpartition("/")
     return ObjectKey(kind.kind, namespace, name)

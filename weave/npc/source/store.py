@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeAlias, assert_never
 from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND
 from weave.npc.policy.fields import Fields, ManifestError, expect_object, quote
 from weave.npc.policy.manifests import POLICIES, READERS, Manifest, parse_manifest
-from weave.npc.policy.model import ClusterPolicy, ClusterSnapshot, CombinedPolicy, Key, NetworkPolicy
+from weave.npc.policy.model import ClusterPolicy, ClusterSnapshot, NamespacedName, NetworkPolicy, TranslatedCiliumPolicy
 from weave.npc.policy.objects import namespace_of, parse_object_metadata
 
 Object: TypeAlias = Mapping[str, object]
@@ -202,7 +202,7 @@ class PolicyStore:
         return replace(old, **parts)
 
 
-_POLICY = (NetworkPolicy, ClusterPolicy, CombinedPolicy)
+_POLICY = (NetworkPolicy, ClusterPolicy, TranslatedCiliumPolicy)
 _PLACES = {
     "Pod": "pods",
     "Namespace": "namespaces",
@@ -217,20 +217,22 @@ _PLACES = {
 """The `ClusterSnapshot` field for each kind. Workloads have none, because the controller sees the real pods."""
 
 
-def _snapshot_entries(identity: ObjectKey, value: Manifest | None) -> Iterator[tuple[tuple[str, Key | str], object]]:
+def _snapshot_entries(
+    identity: ObjectKey, value: Manifest | None
+) -> Iterator[tuple[tuple[str, NamespacedName | str], object]]:
     """Yield ((name of a `ClusterSnapshot` attribute, dict key), value) for each entry that a parsed manifest adds."""
     if identity.kind in (CILIUM_KIND, CLUSTERWIDE_KIND):
-        for policy in value.parts if isinstance(value, CombinedPolicy) else (value,):
+        for policy in value.translated_policies if isinstance(value, TranslatedCiliumPolicy) else (value,):
             if isinstance(policy, ClusterPolicy):
                 yield ("cluster_policies", policy.name), policy
             elif isinstance(policy, NetworkPolicy):
-                yield ("policies", Key(policy.namespace, policy.name)), policy
+                yield ("policies", NamespacedName(policy.namespace, policy.name)), policy
     elif identity.kind in _PLACES and value is not None:
         yield (_PLACES[identity.kind], _snapshot_key(identity)), value
 
 
-def _snapshot_key(identity: ObjectKey) -> Key | str:
+def _snapshot_key(identity: ObjectKey) -> NamespacedName | str:
     if identity.namespace:
-        return Key(identity.namespace, identity.name)
+        return NamespacedName(identity.namespace, identity.name)
     has_kind = identity.kind in ("AdminNetworkPolicy", "BaselineAdminNetworkPolicy")
     return f"{identity.kind}/{identity.name}" if has_kind else identity.name

@@ -17,7 +17,7 @@ from weave.cli.containers.resolve import (
     lacks_valid_dns_name,
     list_container_and_netns_names,
 )
-from weave.cli.containers.runtime_files import ContainerTarget
+from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
 
 ME = os.getpid()
@@ -51,7 +51,7 @@ def test_names_a_namespace(machine: Path) -> None:
         find_running_container("blue")
         == find_running_container(path)
         == find_running_container(f"{machine}/./netns/blue")
-        == ContainerTarget("blue", path, "blue")
+        == ResolvedContainer("blue", path, "blue")
     )
 
 
@@ -65,13 +65,13 @@ def test_name_that_is_no_host_name_is_not_registered(machine: Path) -> None:
 
 @pytest.mark.parametrize("form", ["{}", "pid:{}", "/proc/{}/ns/net"])
 def test_names_a_process(form: str) -> None:
-    assert find_running_container(form.format(ME)) == ContainerTarget(f"pid:{ME}", f"/proc/{ME}/ns/net")
+    assert find_running_container(form.format(ME)) == ResolvedContainer(f"pid:{ME}", f"/proc/{ME}/ns/net")
 
 
 def test_other_path_becomes_one_word(tmp_path: Path) -> None:
     path = tmp_path / "somewhere"
     path.write_text("")
-    assert find_running_container(str(path)) == ContainerTarget(str(path).strip("/").replace("/", "_"), str(path))
+    assert find_running_container(str(path)) == ResolvedContainer(str(path).strip("/").replace("/", "_"), str(path))
 
 
 @pytest.mark.parametrize("word", ["nothing", "pid:4194305", "/run/netns/gone", "4194305"])
@@ -134,7 +134,7 @@ def test_queries_the_runtime(
 ) -> None:
     document = {"Id": ID, "Name": "/shop", "Config": config, "State": {"Pid": ME}, "HostsPath": "/x/hosts"}
     with runtime(docker(tmp_path, monkeypatch), 200, document) as asked:
-        assert find_running_container("web") == ContainerTarget(ID, f"/proc/{ME}/ns/net", fqdn, "/x/hosts")
+        assert find_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net", fqdn, "/x/hosts")
     assert asked[0].startswith(b"GET /v1.24/containers/web/json HTTP/1.1\r\n")
 
 
@@ -207,7 +207,7 @@ def test_identify_finds_a_stopped_container_by_its_id(tmp_path: Path, monkeypatc
 def test_runtimes_without_a_socket_are_known_by_their_files(machine: Path, file: str, content: str) -> None:
     (machine / file).parent.mkdir(parents=True)
     (machine / file).write_text(content)
-    assert find_running_container(ID) == find_running_container(ID[:12]) == ContainerTarget(ID, f"/proc/{ME}/ns/net")
+    assert find_running_container(ID) == find_running_container(ID[:12]) == ResolvedContainer(ID, f"/proc/{ME}/ns/net")
     with pytest.raises(LocalError, match="there is no container"):
         find_running_container(ID[:8])
 
@@ -219,7 +219,7 @@ def test_nerdctl_names_its_containers(machine: Path) -> None:
     task = machine / "tasks" / "default" / ID
     task.mkdir(parents=True)
     (task / "init.pid").write_text(f"{ME}\n")
-    assert find_running_container("web") == ContainerTarget(ID, f"/proc/{ME}/ns/net")
+    assert find_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net")
 
 
 def test_an_ambiguous_id_prefix_is_rejected(machine: Path) -> None:
@@ -246,7 +246,7 @@ def test_podman_is_asked_by_its_command_where_it_has_no_socket(machine: Path, mo
     podman.write_text(f"#!/bin/sh\n[ \"$3\" = web ] || exit 125\ncat <<'EOF'\n{json.dumps(described)}\nEOF\n")
     podman.chmod(0o755)
     monkeypatch.setenv("PATH", str(machine), prepend=":")
-    assert find_running_container("web") == ContainerTarget(ID, f"/proc/{ME}/ns/net", "web", "/etc/hosts")
+    assert find_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net", "web", "/etc/hosts")
     with pytest.raises(LocalError, match="there is no container"):
         find_running_container("other")
 

@@ -8,7 +8,7 @@ from weave.api import codes
 from weave.cli.diagnosis.check_page import render_page
 from weave.cli.tables import Screen
 from weave.features.diagnosis.conclusion import build_check_result
-from weave.features.diagnosis.results import check_to_json
+from weave.features.diagnosis.results import check_result_to_json
 
 SCREEN = Screen(80, False)
 
@@ -25,7 +25,7 @@ def test_a_finding_has_a_verdict_with_its_code_and_shows_its_command_once() -> N
 
 def test_the_evidence_of_a_broken_path_is_shown_once() -> None:
     page = render_page(
-        check_to_json(build_check_result([path(SHUT, cause=replace(DROP, code="firewall-drops"))])), SCREEN
+        check_result_to_json(build_check_result([path(SHUT, cause=replace(DROP, code="firewall-drops"))])), SCREEN
     )
     assert page.splitlines()[:3] == [
         "BROKEN[firewall-drops] c1 does not reach c3 (10.40.0.1)",

@@ -149,9 +149,9 @@ def test_a_member_of_another_network_does_not_join(router: FakeControl) -> None:
     membership = find_membership(Client(), Path("/nonexistent"))
     assert membership is not None
     assert membership.local_peer == router.the_report["Router"]["Name"]
-    membership.require_peer(router.the_report["Router"]["Peers"][1]["Name"], "h2")
+    membership.require_same_network(router.the_report["Router"]["Peers"][1]["Name"], "h2")
     with pytest.raises(LocalError, match=r"belongs to another network than h9.*weave reset"):
-        membership.require_peer(INVITER, "h9")
+        membership.require_same_network(INVITER, "h9")
 
 
 @pytest.mark.parametrize(("known", "status"), [(INVITER, 0), (PeerName("02:00:00:00:00:01"), 1)])
@@ -159,7 +159,7 @@ def test_a_stopped_member_joins_only_its_own_network(
     known: PeerName, status: int, asked: list[tuple[str, str]], tmp_path: Path
 ) -> None:
     async def store_a_ring() -> None:
-        async with open_store(files.database(tmp_path)) as store:
+        async with open_store(files.state_file_path(tmp_path)) as store:
             await store.commit([Put("ipam.seed", b"seed", b""), identity_row(known, b"")])
 
     trio.run(store_a_ring)

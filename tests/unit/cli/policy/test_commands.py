@@ -23,7 +23,7 @@ from weave.cli.policy.manifests import load_snapshot_from_files
 from weave.errors import LocalError
 from weave.npc.explain.connection import trace_text
 from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.model import Key, RemoteClusterEndpoint
+from weave.npc.policy.model import NamespacedName, RemoteClusterEndpoint
 
 WORLD = """
 {apiVersion: v1, kind: Namespace, metadata: {name: shop}}
@@ -271,8 +271,8 @@ def test_trace_resolves_the_names_of_other_clusters_and_names_the_cluster_that_d
     policies = PolicyIndex(
         replace(
             load_snapshot_from_files([tmp_path], "default"),
-            pods={Key("default", "b"): B},
-            identity=WEST,
+            pods={NamespacedName("default", "b"): B},
+            cluster_identity=WEST,
             joined_endpoints=(east,),
         )
     )

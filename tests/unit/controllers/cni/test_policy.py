@@ -10,8 +10,8 @@ import trio
 from tests.cni_requests import encode_request
 from weave.cni.plan import CniSettings
 from weave.cni.request import RawCniRequest
-from weave.controllers.cni.net import NetPlugin
-from weave.controllers.cni.readiness import CniReadiness
+from weave.controllers.cni.net import WeaveNetPlugin
+from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.cni.server import CniServer
 
 RANGE = ip_network("10.32.0.0/12")
@@ -36,13 +36,13 @@ def answer(verb: str, *, is_guarded: bool) -> tuple[int, Any]:
     address_manager: Any = AddressManager()
     containers: Any = Containers()
     host = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
-    plugin = NetPlugin(
+    plugin = WeaveNetPlugin(
         host=host,
         datapath=unused,
         address_manager=address_manager,
         exposure=unused,
         containers=containers,
-        readiness=CniReadiness(address_manager, lambda: None, lambda: is_guarded),
+        readiness=CniAddPreconditions(address_manager, lambda: None, lambda: is_guarded),
     )
     environment = {
         "CNI_COMMAND": verb,

@@ -69,7 +69,7 @@ def test_who_announces_a_mac_or_an_address_is_believed() -> None:
 
 def test_nothing_is_kept_for_ever_nor_where_plain_traffic_may_not_go() -> None:
     left = found()
-    left.drop([H2, None])
+    left.remove_destinations([H2, None])
     assert left.vteps() == [H3]
     left.reconcile([], now=EXPIRY_S)
     assert not left
@@ -86,7 +86,7 @@ def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
     assert left.endpoints(named, matches_none) == [replace(C2, peer=P2), replace(C3, peer=P3)]
     left.reconcile([link], now=1.0 + ANNOUNCE_S)
     assert left.endpoints(named, matches_none) == [replace(C3, peer=P3)]
-    left.drop([P3])
+    left.remove_destinations([P3])
     assert left.remotes(named) == named
 
 

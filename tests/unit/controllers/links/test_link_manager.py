@@ -25,7 +25,7 @@ from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Endpoint, Remote
 from weave.net.limits import MTU_RAISE_S
-from weave.net.sleeve.control.client import PreviousConfig
+from weave.net.sleeve.control.client import RunningSleeveConfig
 
 ME = PeerName("02:00:00:00:00:01")
 IDENTITY = Identity.from_seed(bytes(32)).public
@@ -134,8 +134,8 @@ class FakeSleeve:
         self.peers: list = []
         self.macs: dict[bytes, str] = {}
 
-    async def find(self) -> PreviousConfig:
-        return PreviousConfig()
+    async def find(self) -> RunningSleeveConfig:
+        return RunningSleeveConfig()
 
     async def stop(self) -> bool:
         return True
@@ -280,9 +280,9 @@ async def test_the_sleeve_is_removed_only_after_a_time_without_peers(autojump_cl
 async def test_a_new_link_is_starting_for_a_few_seconds(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         await host.set_peers(h2())
-        assert host.manager.peers_with_new_links() == {H2}
+        assert host.manager.peers_with_recent_mode_change() == {H2}
         await trio.sleep(STARTING_S)
-        assert host.manager.peers_with_new_links() == frozenset()
+        assert host.manager.peers_with_recent_mode_change() == frozenset()
 
 
 async def test_a_relay_request_opens_a_standby_session(autojump_clock: MockClock) -> None:

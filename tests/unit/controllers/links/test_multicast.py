@@ -19,65 +19,65 @@ def groups(*reporting: PeerName, group: Mac = GROUP, member: PeerName = H2) -> G
     """Return the state of a host that has long known both peers, and has just learned of a group member."""
     made = GroupMembershipTable()
     made.set_multicast_aware_peers(reporting or PEERS, 0.0)
-    made.receivers(PEERS, 0.0)
+    made.receivers_by_group(PEERS, 0.0)
     assert made.set_membership(member, group, is_member=True)
-    assert made.receivers(PEERS, NOW) == {}, "a fresh group goes to all"
+    assert made.receivers_by_group(PEERS, NOW) == {}, "a fresh group goes to all"
     return made
 
 
 def test_a_group_goes_to_members_alone_once_it_is_known_for_a_while() -> None:
     made = groups()
     assert made.deadline() == LATER
-    assert made.receivers(PEERS, LATER - 1) == {}
-    assert made.receivers(PEERS, LATER) == {GROUP: {H2}}
+    assert made.receivers_by_group(PEERS, LATER - 1) == {}
+    assert made.receivers_by_group(PEERS, LATER) == {GROUP: {H2}}
     assert made.deadline() == inf
 
 
 def test_a_late_member_is_served_as_soon_as_it_is_known() -> None:
     made = groups()
-    made.receivers(PEERS, LATER)
+    made.receivers_by_group(PEERS, LATER)
     made.set_membership(H3, GROUP, is_member=True)
-    assert made.receivers(PEERS, LATER) == {}, "all are members"
+    assert made.receivers_by_group(PEERS, LATER) == {}, "all are members"
     made.set_membership(H2, GROUP, is_member=False)
-    assert made.receivers(PEERS, LATER) == {GROUP: {H3}}
+    assert made.receivers_by_group(PEERS, LATER) == {GROUP: {H3}}
 
 
 def test_a_group_with_members_on_this_host_alone_stays_here() -> None:
     made = groups()
     made.local = Membership(frozenset({OTHER}), everything=False)
-    made.receivers(PEERS, NOW)
-    assert made.receivers(PEERS, LATER)[OTHER] == frozenset()
+    made.receivers_by_group(PEERS, NOW)
+    assert made.receivers_by_group(PEERS, LATER)[OTHER] == frozenset()
 
 
 def test_a_group_without_members_is_flooded_again() -> None:
     made = groups()
-    made.receivers(PEERS, LATER)
+    made.receivers_by_group(PEERS, LATER)
     made.set_membership(H2, GROUP, is_member=False)
-    assert made.receivers(PEERS, LATER) == {}
+    assert made.receivers_by_group(PEERS, LATER) == {}
 
 
 @pytest.mark.parametrize("reporting", [(H2,), (H3,)])
 def test_a_host_that_publishes_no_memberships_receives_all_groups(reporting: tuple[PeerName]) -> None:
     made = groups(*reporting)
-    made.receivers(PEERS, LATER)
-    assert made.receivers(PEERS, LATER).get(GROUP, frozenset(PEERS)) >= set(PEERS) - set(reporting)
+    made.receivers_by_group(PEERS, LATER)
+    assert made.receivers_by_group(PEERS, LATER).get(GROUP, frozenset(PEERS)) >= set(PEERS) - set(reporting)
 
 
 def test_a_reconnected_host_receives_all_groups_until_it_publishes() -> None:
     made = groups()
-    made.receivers(PEERS, LATER)
+    made.receivers_by_group(PEERS, LATER)
     made.set_multicast_aware_peers([H2], LATER)
-    assert made.receivers(PEERS, LATER) == {}
+    assert made.receivers_by_group(PEERS, LATER) == {}
     made.set_multicast_aware_peers(PEERS, LATER + 1)
-    assert made.receivers(PEERS, LATER + 1) == {}
+    assert made.receivers_by_group(PEERS, LATER + 1) == {}
     made.set_multicast_aware_peers(PEERS, LATER + 1 + SETTLE_S)
-    assert made.receivers(PEERS, LATER + 1 + SETTLE_S) == {GROUP: {H2}}
+    assert made.receivers_by_group(PEERS, LATER + 1 + SETTLE_S) == {GROUP: {H2}}
 
 
 def test_a_host_with_a_router_of_multicast_gets_everything() -> None:
     made = groups()
     made.set_membership(H3, ALL_GROUPS, is_member=True)
-    assert made.receivers(PEERS, LATER) == {}
+    assert made.receivers_by_group(PEERS, LATER) == {}
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ def test_no_standby_is_requested_while_no_peer_is_partitioned() -> None:
 
 def test_a_client_is_helped_for_a_while() -> None:
     standby = StandbyRelaySessions()
-    standby.record_request(CUT, 5.0)
+    standby.record_session_request(CUT, 5.0)
     assert standby.peers(6.0) == {CUT}
     assert standby.deadline() == 5.0 + REQUEST_TTL_S
     assert standby.peers(5.0 + REQUEST_TTL_S) == frozenset()

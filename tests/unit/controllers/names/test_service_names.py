@@ -5,7 +5,7 @@ import trio
 
 from store.memory import MemoryStore
 from tests.unit.dns.support import ME
-from weave.api.errors import FeatureOff
+from weave.api.errors import FeatureDisabled
 from weave.controllers.names.service_names import TABLE, KubernetesDnsController
 from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
@@ -90,7 +90,7 @@ def test_a_router_without_a_cluster_reports_that_and_stores_nothing():
         without = names(store, "")
         await without.recover()
         assert await store.read(TABLE) == {}
-        with pytest.raises(FeatureOff):
+        with pytest.raises(FeatureDisabled):
             await without.update(message(WEB))
 
     trio.run(play)

@@ -8,7 +8,7 @@ from weave.addresses import IPNetwork
 from weave.controllers.networks.controller import Networks
 from weave.controllers.networks.dns_standby import DnsStandby
 from weave.controllers.networks.registry import NetworkRegistry
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 
 
 class NoIsolation:
@@ -29,7 +29,7 @@ def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> Ne
         endpoint_publisher=home.endpoint_publisher,
         ranges=tuple(ranges),
         dns_standby=DnsStandby(Path("/nonexistent/weave.sock")),
-        synced=InitialSync(ME, expects_peers=False),
+        synced=InitialGossipSync(ME, expects_peers=False),
         used_addresses=lambda: [
             address for endpoint in home.endpoint_publisher.local_endpoints() for address in endpoint.addresses
         ],

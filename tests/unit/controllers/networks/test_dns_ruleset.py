@@ -1,6 +1,6 @@
 """The rules and packets by which a container's DNS queries come to the router."""
 
-from weave.controllers.networks.dns_ruleset import build_reply_packet, extract_query, intercept_transaction
+from weave.controllers.networks.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_query
 from weave.netlink.codec import KernelReply, Message, encode_message
 from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table
 from weave.netlink.packet_queue import QueuedPacket, accept_packet, queued_packets
@@ -30,9 +30,9 @@ def test_what_is_no_udp_packet_carries_no_query() -> None:
 
 
 def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
-    messages = intercept_transaction(4, None, by_iptables=False)
+    messages = dns_intercept_transaction(4, None, by_iptables=False)
     assert NFT_QUEUE in messages[-2].body
-    assert b"NFQUEUE" in intercept_transaction(4, None, by_iptables=True)[-2].body
+    assert b"NFQUEUE" in dns_intercept_transaction(4, None, by_iptables=True)[-2].body
     rules = [message for message in messages if message.kind & 0xFF == NFT_MSG_NEWRULE]
     assert {changed_table(KernelReply(rule.kind, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
 

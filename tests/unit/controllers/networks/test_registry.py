@@ -83,7 +83,7 @@ async def test_a_network_in_the_common_subnet_that_has_one_of_its_own_elsewhere_
 def test_senseless_entries_of_others_are_counted() -> None:
     networks = made(MemoryStore())
     networks.entries_changed([ChannelChange(OTHERS[0], b"\xff", b"\xc0"), ChannelChange(OTHERS[0], b"id", b"\xc0")])
-    assert networks.refused == 2
+    assert networks.invalid_entry_count == 2
     assert not networks.isolated_subnets()
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.dns.cluster.services import BadService, read_service
+from weave.dns.cluster.services import InvalidServiceJson, read_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
@@ -136,7 +136,7 @@ JSON = st.recursive(VALUES, lambda inner: st.lists(inner, max_size=4) | st.dicti
 def test_a_document_is_a_service_or_refused(document: object) -> None:
     try:
         service = read_service(document)
-    except BadService:
+    except InvalidServiceJson:
         return
     ClusterZone("cluster.local", []).put("x", service)
 
@@ -154,5 +154,5 @@ def test_a_document_is_a_service_or_refused(document: object) -> None:
     ],
 )
 def test_a_bad_field_is_named_with_its_service(change: dict[str, object]) -> None:
-    with pytest.raises(BadService, match="the service default/"):
+    with pytest.raises(InvalidServiceJson, match="the service default/"):
         read_service({**KUBERNETES, **change})

@@ -5,16 +5,18 @@ from dataclasses import replace
 import pytest
 
 from weave.addresses import IPAddress, parse_address
-from weave.features.balancing.connections import BackendTracker, PoolSnapshot, build_missing_dnat_predicate
-from weave.features.balancing.pools import PROTOCOL_NUMBERS, Frontend, Pool, PoolRegistry, Target
+from weave.features.balancing.connections import BackendPoolSnapshot, BackendTracker, build_missing_dnat_predicate
+from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool, PoolRegistry
 from weave.netlink.conntrack import NatEntry
 
 CLIENT, SHOP, READY, STANDBY, DRAINING, REMOVED = (parse_address(f"10.32.0.{number}") for number in range(1, 7))
 TCP, UDP = Frontend(SHOP, "tcp", 80), Frontend(SHOP, "udp", 80)
 POOL = Pool(
-    (Target(READY, 8080),), standby=frozenset({Target(STANDBY, 8080)}), draining=frozenset({Target(DRAINING, 8080)})
+    (BackendAddress(READY, 8080),),
+    standby_backends=frozenset({BackendAddress(STANDBY, 8080)}),
+    draining=frozenset({BackendAddress(DRAINING, 8080)}),
 )
-NOW = PoolSnapshot({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
+NOW = BackendPoolSnapshot({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
 
 
 def connection(protocol: str, server: IPAddress, *, has_seen_reply: bool = True) -> NatEntry:
@@ -35,22 +37,22 @@ def test_the_state_of_the_backend_decides(
 ) -> None:
     for protocol in ("tcp", "udp"):
         new = connection(protocol, server, has_seen_reply=False)
-        assert (NOW.must_rebalance(new), NOW.must_reset(new)) == (unanswered_moves, False)
+        assert (NOW.must_rebalance(new), NOW.needs_tcp_reset(new)) == (unanswered_moves, False)
     udp, tcp = connection("udp", server), connection("tcp", server)
-    assert (NOW.must_rebalance(udp), NOW.must_reset(udp)) == (udp_moves, False)
-    assert (NOW.must_rebalance(tcp), NOW.must_reset(tcp)) == (False, tcp_is_reset)
+    assert (NOW.must_rebalance(udp), NOW.needs_tcp_reset(udp)) == (udp_moves, False)
+    assert (NOW.must_rebalance(tcp), NOW.needs_tcp_reset(tcp)) == (False, tcp_is_reset)
 
 
 def test_answered_connections_to_unknown_backends_stay_until_all_hosts_have_reported() -> None:
     waiting = replace(NOW, has_all_backends=False)
-    assert not waiting.must_reset(connection("tcp", REMOVED))
+    assert not waiting.needs_tcp_reset(connection("tcp", REMOVED))
     assert not waiting.must_rebalance(connection("udp", REMOVED))
     assert waiting.must_rebalance(connection("tcp", REMOVED, has_seen_reply=False))
     assert waiting.must_rebalance(connection("udp", DRAINING))
 
 
 def test_udp_flows_follow_a_service_that_was_changed_or_removed() -> None:
-    assert replace(NOW, pools={UDP: Pool((Target(READY, 9090),))}).must_rebalance(connection("udp", READY))
+    assert replace(NOW, pools={UDP: Pool((BackendAddress(READY, 9090),))}).must_rebalance(connection("udp", READY))
     assert replace(NOW, pools={}, removed_vips={SHOP}).must_rebalance(connection("udp", READY))
 
 
@@ -60,7 +62,7 @@ def test_connections_that_other_programs_translate_are_ignored() -> None:
 
 def test_flows_to_a_port_range_move_only_with_their_backend() -> None:
     ports = Frontend(SHOP, "udp", 50, 9000)
-    now = PoolSnapshot({ports: Pool((Target(READY, 50),))}, [ports], ())
+    now = BackendPoolSnapshot({ports: Pool((BackendAddress(READY, 50),))}, [ports], ())
     assert [now.must_rebalance(connection("udp", server)) for server in (READY, REMOVED)] == [False, True]
 
 
@@ -76,14 +78,14 @@ def test_untranslated_flows_to_a_frontend_are_stale_except_answered_tcp() -> Non
 
 def test_a_former_backend_keeps_its_connections_until_its_container_is_removed() -> None:
     tracker = BackendTracker()
-    tracker.update({TCP: Pool((Target(REMOVED, 8080),))})
+    tracker.update({TCP: Pool((BackendAddress(REMOVED, 8080),))})
     tracker.update({TCP: POOL})
     tracker.prune_removed_containers({REMOVED})
-    assert tracker.former_backends == {TCP: {Target(REMOVED, 8080)}}
-    assert not tracker.take_snapshot(lambda: {REMOVED}, is_complete=False).must_reset(connection("tcp", REMOVED))
+    assert tracker.former_backends == {TCP: {BackendAddress(REMOVED, 8080)}}
+    assert not tracker.take_snapshot(lambda: {REMOVED}, is_complete=False).needs_tcp_reset(connection("tcp", REMOVED))
     tracker.prune_removed_containers(())
     assert (tracker.former_backends, tracker.must_scan) == ({}, True)
-    assert tracker.take_snapshot(set, is_complete=False).must_reset(connection("tcp", REMOVED))
+    assert tracker.take_snapshot(set, is_complete=False).needs_tcp_reset(connection("tcp", REMOVED))
 
 
 def test_a_new_backend_needs_no_scan() -> None:

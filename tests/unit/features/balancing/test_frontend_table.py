@@ -2,11 +2,11 @@
 
 from weave.addresses import parse_address, parse_network
 from weave.features.balancing.frontend_table import MAX_TRANSACTION_BYTES, FrontendTable, decode_frontends
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.slots import SlotAssignment, assign_slots
 from weave.nft.hooks import SERVICES
 
-WEBS = tuple(Target(parse_address("10.32.0.0") + number, 8080) for number in range(1, 101))
+WEBS = tuple(BackendAddress(parse_address("10.32.0.0") + number, 8080) for number in range(1, 101))
 FRONTENDS = [Frontend(parse_address("10.40.0.0") + number, "tcp", 80) for number in range(1000)]
 TWO = assign_slots(Pool(WEBS[:2]))
 

@@ -6,10 +6,10 @@ from hashlib import blake2b
 import pytest
 
 from weave.addresses import parse_address
-from weave.features.balancing.pools import Pool, Target
+from weave.features.balancing.pools import BackendAddress, Pool
 from weave.features.balancing.slots import ONLY, PINNED, SPREAD, STICKY, assign_slots, keep_unreported_backends
 
-WEBS = tuple(Target(parse_address("10.32.0.0") + number, 8080) for number in range(1, 1001))
+WEBS = tuple(BackendAddress(parse_address("10.32.0.0") + number, 8080) for number in range(1, 1001))
 CLIENTS = [parse_address(f"10.33.0.{number}") for number in range(1, 60)]
 
 

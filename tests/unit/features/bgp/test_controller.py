@@ -15,7 +15,7 @@ from tests.unit.component_warnings import warning_texts
 from weave.addresses import IPAddress
 from weave.config.bgp import BgpPeerConfig
 from weave.errors import EnvironmentFailure
-from weave.features.bgp.anycast import ADVERTISED, Anycast, ConntrackExchange
+from weave.features.bgp.anycast import ADVERTISED, AnycastAddressTracker, ConntrackExchange
 from weave.features.bgp.connection import connect
 from weave.features.bgp.controller import (
     DRAINED,
@@ -74,7 +74,7 @@ async def start(
         host_addresses=lambda: addresses or {LOCALHOST: "lo"},
         rng=Random(1),
         ready=trio.lowlevel.checkpoint,
-        anycast=Anycast(MESH, ME, exchange),
+        anycast=AnycastAddressTracker(MESH, ME, exchange),
     )
     await nursery.start(trio.serve_listeners, neighbour, [listener])
     await nursery.start(speaker.run)
@@ -186,7 +186,7 @@ async def test_all_routes_are_withdrawn_when_the_host_leaves_the_network(
     speaker = await start(nursery, neighbour)
     await until(speaker, "established")
     mock_clock.rate = 1.0
-    await speaker.withdraw()
+    await speaker.withdraw_all_routes()
     assert speaker.reports()[0]["Routes"] == []
     [withdrawal] = encode_withdrawal(ROUTES.networks, 4)
     while withdrawal not in received:
@@ -210,8 +210,8 @@ async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_t
             for peer, address in ((REACHABLE, shared), (UNREACHABLE, stale))
         ]
     )
-    assert speaker.component.leave is not None
-    await speaker.component.leave()
+    assert speaker.component.on_graceful_shutdown is not None
+    await speaker.component.on_graceful_shutdown()
     assert speaker.reports()[0]["Routes"] == ["10.32.0.0/13", f"{stale}/32", f"{own}/32"]
 
 
@@ -228,8 +228,8 @@ async def sharing(nursery: trio.Nursery, exchange: ConntrackExchange = no_exchan
 
 async def test_a_restart_withdraws_nothing(nursery: trio.Nursery) -> None:
     speaker = await sharing(nursery)
-    speaker.keep_at_shutdown()
-    await speaker.component.leave()
+    speaker.keep_routes_at_shutdown()
+    await speaker.component.on_graceful_shutdown()
     assert speaker.reports()[0]["Routes"] == ["203.0.113.1/32"]
 
 

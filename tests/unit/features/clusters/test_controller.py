@@ -43,7 +43,7 @@ from weave.mesh.invitations import JoinSettings, make_token
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint, ForeignRoute
-from weave.router.report import cluster_connections
+from weave.router.report import inter_cluster_connection_rows
 
 pytestmark = pytest.mark.slow
 WEST, EAST = "west 10.32.0.0/13", "east 10.40.0.0/13"
@@ -104,7 +104,7 @@ class Host:
                 pod_labels=pod_labels,
             ),
         )
-        mesh.admit_peer.subscribe(self.clusters.base_component.admit_peer)
+        mesh.admit_peer.subscribe(self.clusters.inter_cluster_mesh_component.admit_peer)
 
     def run_container(self, name: str, address: str) -> None:
         interface = ip_interface(f"{address}/13")
@@ -128,7 +128,11 @@ class Host:
 async def started(*hosts: Host) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for host in hosts:
-            for task in (*host.clusters.base_component.tasks, host.mesh.run, *host.clusters.component.tasks):
+            for task in (
+                *host.clusters.inter_cluster_mesh_component.tasks,
+                host.mesh.run,
+                *host.clusters.component.tasks,
+            ):
                 await nursery.start(task)
         yield
         nursery.cancel_scope.cancel()
@@ -268,7 +272,7 @@ async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster
             assert (e1.warnings(), findings()) == ("", ["doubt"])
             assert [
                 (row["NickName"], row["Attrs"].get("cluster"), "refused" in row["Info"])
-                for row in cluster_connections(settings, e1.mesh, (), 1400, trio.current_time())
+                for row in inter_cluster_connection_rows(settings, e1.mesh, (), 1400, trio.current_time())
             ] == [("w1", "west", False), (None, None, True)]
 
 
@@ -287,7 +291,7 @@ async def test_a_host_of_another_cluster_is_no_ordinary_peer_and_an_unnamed_host
     w1, e1, unnamed = Host("w1", WEST), Host("e1", EAST), make_service("unnamed")
     async with started(w1, e1), running(unnamed):
         e1.mesh.connect([address_of(w1.mesh)])
-        await until(lambda: "different clusters" in e1.mesh.core.targets()[0].detail)
+        await until(lambda: "different clusters" in e1.mesh.core.targets()[0].state_reason)
         e1.inter.connect([address_of(unnamed)])
         await until(lambda: unnamed.handshake_failures["no_cluster"])
         assert connected_to(w1.mesh) == connected_to(unnamed) == set()

@@ -117,7 +117,7 @@ def test_endpoints_beyond_the_limit_of_a_host_are_shared_without_labels(monkeypa
 async def test_another_cluster_receives_label_changes_and_a_reused_address_has_no_old_labels() -> None:
     w1, pods = Host("w1", WEST), PodInterfaces(MemoryStore())
     e1 = Host("e1", EAST, w1, pod_labels=pods.labels_of)
-    pods.watch_labels(lambda: e1.clusters.exporter.channel_changed("endpoints"))
+    pods.watch_labels(lambda: e1.clusters.exporter.schedule_channel_export("endpoints"))
 
     def received() -> list[tuple[str, object]]:
         return [(one["labels"][POD_UID], one["kubernetes_labels"]) for one in w1.clusters.endpoints()]

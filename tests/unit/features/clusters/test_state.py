@@ -198,9 +198,12 @@ def test_a_cluster_without_a_data_path_is_not_listed_as_connected_alone() -> Non
 
 def test_a_new_site_is_offered_a_small_range_outside_the_default_range_while_there_is_one() -> None:
     state = ClusterState(Cluster("hub"), [ip_network("10.32.0.0/11"), ip_network("fd00:32::/48")])
-    assert state.ranges_for_new_site() == "10.48.0.0/16,fd00:32::/64"
+    assert state.ipalloc_range_for_new_site() == "10.48.0.0/16,fd00:32::/64"
     south = decode_cluster("south 10.48.0.0/12")
-    assert (west(south).ranges_for_new_site(), west(south, EAST).ranges_for_new_site()) == ("10.40.0.0/16", "")
+    assert (west(south).ipalloc_range_for_new_site(), west(south, EAST).ipalloc_range_for_new_site()) == (
+        "10.40.0.0/16",
+        "",
+    )
 
 
 @pytest.mark.parametrize("ranges", ["10.48.0.0/13", "10.40.0.0/16"])
@@ -227,9 +230,9 @@ def test_a_reinstalled_site_is_advised_to_remove_its_former_cluster(ranges: str)
 )
 def test_a_change_must_keep_the_clusters_joined(changed: str, network_range: str, reason: str | None) -> None:
     state = west(EAST, left=(NORTH,))
-    refusal = state.check_option_change(decode_cluster(changed), list(map(ip_network, network_range.split())))
+    refusal = state.option_change_conflict(decode_cluster(changed), list(map(ip_network, network_range.split())))
     assert refusal is None if reason is None else reason in refusal
 
 
 def test_a_cluster_that_has_left_may_remove_its_name() -> None:
-    assert west(EAST, left=(WEST,)).check_option_change(None, ()) is None
+    assert west(EAST, left=(WEST,)).option_change_conflict(None, ()) is None

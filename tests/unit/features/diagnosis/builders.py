@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from weave.api.check import CheckReport, PathCheckReport
 from weave.api.findings import UNCLASSIFIED, Finding, Severity
-from weave.features.diagnosis.results import CheckResult, check_to_json
+from weave.features.diagnosis.results import CheckResult, check_result_to_json
 
 
 def finding(
@@ -36,4 +36,4 @@ def check_report(
     summary: str = "",
     paths: Sequence[PathCheckReport] = (),
 ) -> CheckReport:
-    return {**check_to_json(CheckResult(findings, hosts, summary, unresponsive)), "Paths": list(paths)}
+    return {**check_result_to_json(CheckResult(findings, hosts, summary, unresponsive)), "Paths": list(paths)}

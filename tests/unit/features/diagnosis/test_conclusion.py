@@ -31,7 +31,7 @@ from weave.features.diagnosis.results import (
     PathResult,
     ProbeResult,
     Trace,
-    check_to_json,
+    check_result_to_json,
 )
 from weave.features.diagnosis.status import Endpoint
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
@@ -69,7 +69,7 @@ def path(
 
 
 def verdict_of(result: CheckResult) -> tuple[str, str]:
-    verdict = check_to_json(result)["Verdict"]
+    verdict = check_result_to_json(result)["Verdict"]
     return verdict["State"], verdict["Text"]
 
 
@@ -79,7 +79,7 @@ def outcome(checked: PathResult) -> tuple[str, str, list[Any]]:
 
 
 def shown_probes(checked: PathResult) -> list[str]:
-    return list(format_probe_results(check_to_json(build_check_result([checked]))["Paths"][0]))
+    return list(format_probe_results(check_result_to_json(build_check_result([checked]))["Paths"][0]))
 
 
 OPEN, SHUT = sent("tcp/5432", 3), sent("tcp/5432", 0)

@@ -10,7 +10,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     FirewallDrop,
     HookPoint,
     TracedPacket,
-    find_drops,
+    find_partial_and_full_drops,
     find_ping_limit,
 )
 from weave.features.diagnosis.firewall.explanation import accept_command, describe_drop, format_rule
@@ -63,7 +63,7 @@ def table(*rules: list[Any], policy: str = "accept", name: str = "fw") -> Listed
 
 
 def dropped(rules: ListedRuleset, packet: TracedPacket = VXLAN) -> FirewallDrop | None:
-    return find_drops(rules, packet, [INPUT])[1]
+    return find_partial_and_full_drops(rules, packet, [INPUT])[1]
 
 
 DROPPED = [
@@ -129,14 +129,14 @@ def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
     ):
         rules = table([port(6784), expression, DROP])
         assert dropped(rules) is None
-        found = find_drops(rules, VXLAN, [INPUT])[0]
+        found = find_partial_and_full_drops(rules, VXLAN, [INPUT])[0]
         assert found is not None
         assert not found.is_certain
     assert format_rule([port(6784), chance, DROP]) == "udp dport 6784 numgen random mod 100 < 20 drop"
     assert (
         format_rule([{"limit": {"rate": 60, "per": "second", "inv": True}}, DROP]) == "limit rate over 60/second drop"
     )
-    assert find_drops(table([port(53), chance, DROP]), VXLAN, [INPUT])[0] is None
+    assert find_partial_and_full_drops(table([port(53), chance, DROP]), VXLAN, [INPUT])[0] is None
 
 
 def test_tables_of_weave_are_skipped() -> None:

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.api.fake import report
 from weave.addresses import ip_interface
 from weave.api.report import VXLAN_FAILED
-from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetwork, ProcessFacts, RouteLookup
+from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
 from weave.features.diagnosis.findings.host import host_findings, peer_underlay_ips
 from weave.features.diagnosis.findings.offline import (
     router_down_finding,
@@ -38,7 +38,7 @@ PORTS = {
     for name in ("vethwe1", "vxlan-6784")
 }
 FINE = HostFacts(
-    HostNetwork(bridge_ports=PORTS, sysctls={"ipv4.ip_forward": "1", **conntrack(100)}),
+    HostNetnsFacts(bridge_ports=PORTS, sysctls={"ipv4.ip_forward": "1", **conntrack(100)}),
     ProcessFacts(7, "S", 20, 1024),
     ProcessFacts(8, "S", 9, 1024),
     DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False),
@@ -71,13 +71,13 @@ def filtered(facts: HostFacts) -> HostFacts:
 
 
 BROKEN = [
-    (replace(FINE, network=HostNetwork(sysctls={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
+    (replace(FINE, network=HostNetnsFacts(sysctls={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
     (
-        replace(FINE, network=HostNetwork(sysctls={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
+        replace(FINE, network=HostNetnsFacts(sysctls={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
         "settings: net.ipv4.conf.eth0.forwarding is 0",
     ),
     (
-        replace(FINE, network=HostNetwork(sysctls=conntrack(65000))),
+        replace(FINE, network=HostNetnsFacts(sysctls=conntrack(65000))),
         "settings: the conntrack table has 65000 of at most 65536 entries",
     ),
     (
@@ -209,7 +209,7 @@ def test_a_fix_matches_only_the_interfaces_that_its_hook_knows() -> None:
 def test_an_ipv6_only_network_needs_no_ipv4_forwarding() -> None:
     ipv6_only = report()
     ipv6_only["Bridge"]["Addresses"] = ["fd00:32::1/64"]
-    facts = replace(FINE, network=HostNetwork(sysctls={"ipv4.ip_forward": "0"}))
+    facts = replace(FINE, network=HostNetnsFacts(sysctls={"ipv4.ip_forward": "0"}))
     assert not list(host_findings(parse_status(ipv6_only), facts, vxlan_port=6784, is_gateway=True))
 
 
@@ -226,7 +226,7 @@ def test_a_route_through_a_vpn_is_an_error_only_if_the_link_fails() -> None:
 
 
 def test_a_table_or_a_disk_that_is_nearly_full_is_only_a_warning() -> None:
-    facts = replace(FINE, network=HostNetwork(sysctls=conntrack(60000)), disk=DiskFacts("/x", 8 << 20, False))
+    facts = replace(FINE, network=HostNetnsFacts(sysctls=conntrack(60000)), disk=DiskFacts("/x", 8 << 20, False))
     assert [line.partition(":")[0] for line in found(facts)] == ["doubt settings", "doubt disk"]
 
 

@@ -15,17 +15,17 @@ from tests.unit.features.diagnosis.test_firewall import ACCEPT, DROP, match, por
 from tests.unit.features.diagnosis.test_trace_steps import KERNEL, found, network
 from weave.api import codes
 from weave.features.diagnosis.conclusion import build_check_result
-from weave.features.diagnosis.facts import HostNetwork, NamespaceState, RouteLookup
+from weave.features.diagnosis.facts import HostNetnsFacts, NetnsPathFacts, RouteLookup
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, ListedRuleset, parse_iptables_save
 from weave.features.diagnosis.lan_check import client_verdict, find_blocking_steps
 from weave.features.diagnosis.results import PathResult, ProbeResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
-from weave.features.diagnosis.trace.path import Flow, KernelState, gateway_trace_directions
+from weave.features.diagnosis.trace.path import Flow, PathKernelState, gateway_trace_directions
 from weave.features.diagnosis.vip_check import find_first_path_fault
 
 CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
-EGRESS = Flow("tcp", 443, forwarded_ip=ip_address("10.40.0.1"))
+EGRESS = Flow("tcp", 443, forwarded_container_ip=ip_address("10.40.0.1"))
 VIP = replace(EGRESS, port=8080, is_return_path=True, frontend=(ip_address("192.0.2.50"), 80))
 
 
@@ -34,7 +34,7 @@ def chain(hook: str, *rules: list[Any], **more: Any) -> ListedRuleset:
 
 
 def on_owner(flow: Flow, rules: ListedRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
-    kernel = KernelState(None, None, netns=NamespaceState(route), host=HostNetwork(rules, egress_route=route))
+    kernel = PathKernelState(None, None, netns=NetnsPathFacts(route), host=HostNetnsFacts(rules, egress_route=route))
     return found(kernel, "host", CLIENT, flow=flow)
 
 
@@ -74,9 +74,9 @@ def test_foreign_nat_matters_only_before_the_nat_of_weave(
 
 @pytest.mark.parametrize(("hook", "state"), [("input", "broken"), ("forward", "ok")])
 def test_packets_to_the_lan_address_of_a_host_pass_its_input_hook(hook: str, state: str) -> None:
-    own = replace(KERNEL, next_hop=None, host=HostNetwork(chain(hook, [DROP]), egress_route=RouteLookup("lo")))
+    own = replace(KERNEL, next_hop=None, host=HostNetnsFacts(chain(hook, [DROP]), egress_route=RouteLookup("lo")))
     assert found(own, destination="192.0.2.1")["firewall"][0] == state
-    assert on_owner(replace(VIP, forwarded_ip=None), chain(hook, [DROP]))["firewall"][0] == state
+    assert on_owner(replace(VIP, forwarded_container_ip=None), chain(hook, [DROP]))["firewall"][0] == state
 
 
 def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() -> None:
@@ -92,7 +92,7 @@ def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() ->
     )
     assert [
         [
-            (end.display_name, str(flow.forwarded_ip))
+            (end.display_name, str(flow.forwarded_container_ip))
             for end, _, flow in gateway_trace_directions(
                 parse_status(report), *find_endpoints(parse_status(report), "10.32.0.9", to), Flow()
             )
@@ -167,14 +167,14 @@ def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
 @pytest.mark.parametrize(
     ("host", "state"),
     [
-        (HostNetwork(dead_devices=frozenset({"br-1"})), "broken"),
-        (HostNetwork(container_bridges=frozenset({"br-1"})), "doubt"),
-        (HostNetwork(dead_devices=frozenset({"br-2"})), "ok"),
+        (HostNetnsFacts(dead_devices=frozenset({"br-1"})), "broken"),
+        (HostNetnsFacts(container_bridges=frozenset({"br-1"})), "doubt"),
+        (HostNetnsFacts(dead_devices=frozenset({"br-2"})), "ok"),
     ],
 )
-def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetwork, state: str) -> None:
+def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetnsFacts, state: str) -> None:
     route = RouteLookup("br-1")
-    kernel = KernelState(None, None, netns=NamespaceState(route), host=replace(host, egress_route=route))
+    kernel = PathKernelState(None, None, netns=NetnsPathFacts(route), host=replace(host, egress_route=route))
     assert found(kernel, "host", CLIENT, flow=VIP)["forward"][0] == state
 
 

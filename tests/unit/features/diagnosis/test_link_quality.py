@@ -9,11 +9,11 @@ from trio.testing import MockClock
 
 from tests.unit.api.fake import report
 from weave.api.report import MODE_SLEEVE, SLEEVE_STARTS
-from weave.features.diagnosis.facts import BurstResult
-from weave.features.diagnosis.link_quality import DEAD_LINK_DETECTION_S, LinkMeter
+from weave.features.diagnosis.facts import ProbeBurstResult
+from weave.features.diagnosis.link_quality import DEAD_LINK_DETECTION_S, LinkQualityMeter
 from weave.features.diagnosis.status import RouterStatus, parse_status
 
-ALIVE, SILENT = BurstResult(small_probes=60, small_replies=60), BurstResult(small_probes=60)
+ALIVE, SILENT = ProbeBurstResult(small_probe_count=60, small_replies=60), ProbeBurstResult(small_probe_count=60)
 
 
 def link_report(mode: str = "vxlan", reason: str = "") -> RouterStatus:
@@ -31,13 +31,13 @@ class Network:
     def report(self) -> RouterStatus:
         return [made for since, made in self.reports if since <= trio.current_time() - self.started][-1]
 
-    async def measure(self, report: RouterStatus, *, is_initiator: bool) -> Mapping[str, BurstResult]:
+    async def measure(self, report: RouterStatus, *, is_initiator: bool) -> Mapping[str, ProbeBurstResult]:
         return {"h2": ALIVE if trio.current_time() - self.started >= self.works_from else SILENT}
 
     async def run(self, *, times: int = 1) -> tuple[str, bool, float]:
         """Return the link mode, whether probes were answered, and how long the last measurement took."""
         self.started = trio.current_time()
-        meter = LinkMeter(self.report, self.measure)
+        meter = LinkQualityMeter(self.report, self.measure)
         for _ in range(times):
             before = trio.current_time()
             seen, found = await meter.measure(self.report(), is_initiator=True)

@@ -12,9 +12,9 @@ from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.features.diagnosis.findings.names import (
     DnsResponse,
     ResolvConf,
+    dns_resolution_steps,
     expand_search_list,
     parse_resolv_conf,
-    resolution_steps,
     untrusted_resolver_steps,
 )
 from weave.features.diagnosis.gather import names
@@ -94,33 +94,33 @@ FOREIGN = ResolvConf(("192.0.2.53",))
 def test_what_a_container_gets_for_a_name(
     conf: ResolvConf, responses: list[DnsResponse], state: str, text: str
 ) -> None:
-    step = resolution_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
+    step = dns_resolution_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
     assert step.severity == state
     assert text in step.text
 
 
 def test_a_dead_first_server_is_a_warning() -> None:
-    late, fine = resolution_steps("web", "db", CONF, [SILENT, FOUND], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    late, fine = dns_resolution_steps("web", "db", CONF, [SILENT, FOUND], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
     assert (late.severity, fine.severity) == ("doubt", "ok")
     assert "192.0.2.53, fails (nothing within 0.9 s)" in late.text
 
 
 def test_a_dead_server_after_the_one_that_answers_is_never_queried() -> None:
-    [step] = resolution_steps("web", "db", CONF, [FOUND, SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    [step] = dns_resolution_steps("web", "db", CONF, [FOUND, SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
     assert step.severity == "ok"
 
 
 @pytest.mark.parametrize(("tcp_blocked", "code"), [((), "dns-upstream-failed"), (("192.0.2.53",), "dns-tcp-blocked")])
 def test_a_truncated_answer_needs_tcp(tcp_blocked: tuple[str, ...], code: str) -> None:
     failed = [DnsResponse(WEAVE_DNS, "big.example.org.", failure="SERVFAIL")]
-    [step] = resolution_steps(
+    [step] = dns_resolution_steps(
         "web", "big", CONF, failed, [], [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"], tcp_blocked=tcp_blocked
     )
     assert step.code == code
 
 
 def test_a_dns_failure_is_a_warning_unless_the_user_specified_the_name() -> None:
-    [step] = resolution_steps("web", "db", FOREIGN, [SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=False)
+    [step] = dns_resolution_steps("web", "db", FOREIGN, [SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=False)
     assert step.severity == "doubt"
 
 
@@ -147,14 +147,16 @@ def test_a_query_waits_until_weave_dns_gives_up_on_its_upstream_servers() -> Non
 
 def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
     unknown = DnsResponse(WEAVE_DNS, "db.weave.local.", failure="NXDOMAIN")
-    [step] = resolution_steps("web", "db", CONF, [unknown], ["10.40.0.1"], [WEAVE_DNS], is_requested=True, lost="h2")
+    [step] = dns_resolution_steps(
+        "web", "db", CONF, [unknown], ["10.40.0.1"], [WEAVE_DNS], is_requested=True, lost="h2"
+    )
     assert step.severity == "broken"
     assert "web cannot resolve db: its host h2 is unreachable" in step.text
 
 
 def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> None:
     assert [
-        resolution_steps(
+        dns_resolution_steps(
             "web",
             "db",
             CONF,
@@ -171,7 +173,7 @@ def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> Non
 
 def test_an_external_name_depends_on_the_upstream_server() -> None:
     failed = DnsResponse(WEAVE_DNS, "www.example.", failure="SERVFAIL")
-    [step] = resolution_steps(
+    [step] = dns_resolution_steps(
         "web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
     )
     assert "the host's upstream DNS server 192.0.2.53 does not respond" in step.text

@@ -217,7 +217,7 @@ def segment(source_port: int, destination_port: int, flags: int) -> bytes:
 
 def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames() -> None:
     counter = capture(segment(4000, 80, SYN), OSError(errno.ENETDOWN, "Network is down"))
-    assert counter.count_hops("h1") == [Hop("h1", TUNNEL, 1, 0)]
+    assert counter.counts_per_hop("h1") == [Hop("h1", TUNNEL, 1, 0)]
 
 
 def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None:
@@ -228,7 +228,7 @@ def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None
         segment(4002, 80, SYN),
         BlockingIOError(),
     )
-    counter.count_hops("h1")
+    counter.counts_per_hop("h1")
     assert counter.answers == {4000: "answered", 4001: "refused"}
 
 

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from weave.features.diagnosis.facts import BurstResult
+from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.findings.quality import format_milliseconds, link_findings, quality_findings
 from weave.features.diagnosis.gather.bursts import SMALL, _is_flapping
 
-FINE = BurstResult(60, 60, 5, 5, 24, 24, 0.0002, 1e9)
+FINE = ProbeBurstResult(60, 60, 5, 5, 24, 24, 0.0002, 1e9)
 DEFECTS = [
     (FINE, "", ""),
-    (BurstResult(60, 0, 5, 0, 24, 0), "", ""),  # nothing comes back: the reason is found elsewhere
+    (ProbeBurstResult(60, 0, 5, 0, 24, 0), "", ""),  # nothing comes back: the reason is found elsewhere
     (replace(FINE, small_replies=59), "", ""),
     (replace(FINE, burst_replies=20), "", ""),
     (replace(FINE, small_replies=54, burst_replies=20), "doubt", "10% of the packets between h1 and h2 are lost"),
@@ -25,7 +25,7 @@ DEFECTS = [
 
 
 @pytest.mark.parametrize(("quality", "state", "text"), DEFECTS, ids=[text or "fine" for *_, text in DEFECTS])
-def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: BurstResult, state: str, text: str) -> None:
+def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: ProbeBurstResult, state: str, text: str) -> None:
     found = list(quality_findings(quality, "h1 and h2"))
     assert [item.severity for item in found] == ([state] if state else [])
     assert all(text in item.cause and item.remedy and item.evidence for item in found)

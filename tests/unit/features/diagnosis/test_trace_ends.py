@@ -60,7 +60,7 @@ def test_an_argument_resolves_to_an_endpoint(arg: str, address: str) -> None:
         record("printer", "10.40.0.8/12", weave_local__namespace="lab"),
     )
     one, other = find_endpoints(parse_status(reported), "10.32.0.9", arg)
-    assert (str(one.address), str(other.address), other.arg) == ("10.32.0.9", address, arg)
+    assert (str(one.address), str(other.address), other.user_argument) == ("10.32.0.9", address, arg)
     assert (other.record is None) == (address in ("10.32.0.99", "192.0.2.1"))
 
 
@@ -232,10 +232,9 @@ def test_a_backend_is_titled_with_a_name_that_no_other_container_has() -> None:
         {**row, "Hostname": f"{name}.weave.local.", "ContainerID": f"web{number}", "Address": f"10.40.0.{number}"}
         for name, number in (("web", 1), ("web", 2), ("canary", 2))
     ]
-    assert [named_endpoint_at(parse_status(reported), ip_address(f"10.40.0.{number}")).arg for number in (1, 2)] == [
-        "web1",
-        "canary",
-    ]
+    assert [
+        named_endpoint_at(parse_status(reported), ip_address(f"10.40.0.{number}")).user_argument for number in (1, 2)
+    ] == ["web1", "canary"]
 
 
 def test_a_container_is_titled_with_its_own_name_rather_than_an_alias() -> None:
@@ -246,7 +245,7 @@ def test_a_container_is_titled_with_its_own_name_rather_than_an_alias() -> None:
         {**row, "Hostname": f"{name}.weave.local.", "ContainerID": "web", "Address": "10.40.0.1"}
         for name in ("db", "web")
     ]
-    assert named_endpoint_at(parse_status(reported), ip_address("10.40.0.1")).arg == "web"
+    assert named_endpoint_at(parse_status(reported), ip_address("10.40.0.1")).user_argument == "web"
 
 
 def test_a_port_range_is_reported_as_sampled() -> None:

@@ -29,7 +29,7 @@ STEP: Finding = step("link", "doubt", "vxlan to 10.0.0.9")
     [
         ANY_FLOW,
         Flow("icmp", 0, is_explicit_port=True, is_return_path=True),
-        Flow(forwarded_ip=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443)),
+        Flow(forwarded_container_ip=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443)),
     ],
 )
 @pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])

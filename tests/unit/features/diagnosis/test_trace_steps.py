@@ -17,17 +17,17 @@ from weave.api.report import LinkQualityReport, Report
 from weave.features.diagnosis.facts import (
     BridgePort,
     ContainerFacts,
-    HostNetwork,
+    HostNetnsFacts,
     InterfaceState,
     Listener,
-    NamespaceState,
+    NetnsPathFacts,
     PermanentNeighbour,
     RouteLookup,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, ListedRuleset
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, KernelState, TracePath
+from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, PathKernelState, TracePath
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.net import ContainerLinkState, NextHop, Route
 
@@ -43,13 +43,13 @@ INSIDE = ContainerLinkState(
     True,
 )
 ENTRIES = NextHop(C2, "vxlan-6784", ip_address("10.0.0.9"))
-NETNS = NamespaceState(RouteLookup("ethwe", table=254))
+NETNS = NetnsPathFacts(RouteLookup("ethwe", table=254))
 PORTS = {
     name: BridgePort(name, is_up=True, is_isolated=isolated, is_forwarding=True)
     for name, isolated in (("vethwe12345678", False), ("vxlan-6784", True))
 }
-HOST = HostNetwork(bridge_ports=PORTS, peer_route=RouteLookup("eth0", on_link_device="eth0"))
-KERNEL = KernelState(INSIDE, ENTRIES, netns=NETNS, host=HOST, egress_bridge_port="vxlan-6784")
+HOST = HostNetnsFacts(bridge_ports=PORTS, peer_route=RouteLookup("eth0", on_link_device="eth0"))
+KERNEL = PathKernelState(INSIDE, ENTRIES, netns=NETNS, host=HOST, egress_bridge_port="vxlan-6784")
 
 
 def network() -> Report:
@@ -70,7 +70,7 @@ def network() -> Report:
 
 
 def found(
-    kernel: KernelState,
+    kernel: PathKernelState,
     source: str = "10.32.0.9",
     destination: str = "c2",
     reported: Report | None = None,
@@ -88,7 +88,7 @@ def found(
     }
 
 
-def inside(**changes: Any) -> KernelState:
+def inside(**changes: Any) -> PathKernelState:
     state = replace(INSIDE, **changes)
     return replace(
         KERNEL,
@@ -106,7 +106,7 @@ def inside(**changes: Any) -> KernelState:
     )
 
 
-def entries(**changes: Any) -> KernelState:
+def entries(**changes: Any) -> PathKernelState:
     return replace(KERNEL, next_hop=replace(ENTRIES, **changes))
 
 
@@ -129,7 +129,7 @@ def test_addresses_of_the_other_family_do_not_matter() -> None:
     reported = network()
     reported["Bridge"]["Addresses"].append("fd00::1/64")
     assert found(both, reported=reported) == found(KERNEL)
-    assert found(KernelState(None, ENTRIES, netns=NamespaceState(RouteLookup("weave"))), "host", reported=reported)[
+    assert found(PathKernelState(None, ENTRIES, netns=NetnsPathFacts(RouteLookup("weave"))), "host", reported=reported)[
         "route"
     ] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
 
@@ -139,10 +139,13 @@ def test_between_containers_of_one_host_there_is_the_bridge_alone() -> None:
 
 
 def test_a_host_sends_from_its_bridge() -> None:
-    assert found(KernelState(None, ENTRIES), "host")["host"] == ("ok", "the bridge weave has 10.32.0.1 and MTU 1450")
+    assert found(PathKernelState(None, ENTRIES), "host")["host"] == (
+        "ok",
+        "the bridge weave has 10.32.0.1 and MTU 1450",
+    )
     reported = network()
     reported["Bridge"]["Addresses"] = []
-    assert found(KernelState(None, ENTRIES), "host", reported=reported)["host"][0] == "broken"
+    assert found(PathKernelState(None, ENTRIES), "host", reported=reported)["host"][0] == "broken"
 
 
 CONTAINERS = [
@@ -166,7 +169,7 @@ CONTAINERS = [
 
 
 @pytest.mark.parametrize(("kernel", "state", "text"), CONTAINERS, ids=[text for _, _, text in CONTAINERS])
-def test_what_is_wrong_in_a_container(kernel: KernelState, state: str, text: str) -> None:
+def test_what_is_wrong_in_a_container(kernel: PathKernelState, state: str, text: str) -> None:
     step = found(kernel)["container"]
     assert step[0] == state
     assert text in step[1]
@@ -177,11 +180,11 @@ def test_a_container_unknown_to_the_policy_controller_is_isolated() -> None:
     assert "admission" not in found(KERNEL)
 
 
-def routed(device: str = "", **answer: Any) -> KernelState:
-    return replace(KERNEL, netns=NamespaceState(RouteLookup(device, **answer)))
+def routed(device: str = "", **answer: Any) -> PathKernelState:
+    return replace(KERNEL, netns=NetnsPathFacts(RouteLookup(device, **answer)))
 
 
-def gateway(address: str = "10.32.0.1", **changes: Any) -> KernelState:
+def gateway(address: str = "10.32.0.1", **changes: Any) -> PathKernelState:
     return replace(routed("ethwe", gateway=ip_address(address)), **changes)
 
 
@@ -202,7 +205,7 @@ ROUTES = [
 
 
 @pytest.mark.parametrize(("kernel", "destination", "state", "text"), ROUTES, ids=[text for *_, text in ROUTES])
-def test_where_a_container_sends_it(kernel: KernelState, destination: str, state: str, text: str) -> None:
+def test_where_a_container_sends_it(kernel: PathKernelState, destination: str, state: str, text: str) -> None:
     reported = network()
     next(row for row in reported["Endpoints"] if row["ContainerID"] == "c0ffee")["Addresses"] = ["10.32.0.9/16"]
     step = found(kernel, destination=destination, reported=reported)["route"]
@@ -228,7 +231,7 @@ def test_an_external_destination_of_a_host_is_not_broken(address: str, has_ring:
     steps_found = found(replace(routed("eth0"), next_hop=None), "host", address, reported)
     assert steps_found["route"] == ("ok", f"h1 routes {address} via eth0, outside the weave network")
     assert steps_found["address"][0] == "ok"
-    assert found(KernelState(None, None), "host", "fd00::99", reported)["address"][0] == "broken"
+    assert found(PathKernelState(None, None), "host", "fd00::99", reported)["address"][0] == "broken"
 
 
 @pytest.mark.parametrize(
@@ -268,7 +271,7 @@ ENTRY_FAULTS = [
 
 
 @pytest.mark.parametrize(("kernel", "name", "state", "text"), ENTRY_FAULTS, ids=[text for *_, text in ENTRY_FAULTS])
-def test_what_the_kernel_has_of_the_other_end(kernel: KernelState, name: str, state: str, text: str) -> None:
+def test_what_the_kernel_has_of_the_other_end(kernel: PathKernelState, name: str, state: str, text: str) -> None:
     step = found(kernel)[name]
     assert step[0] == state
     assert text in step[1]
@@ -339,14 +342,14 @@ MISROUTED = [
 
 
 @pytest.mark.parametrize(("kernel", "text"), MISROUTED, ids=[text for _, text in MISROUTED])
-def test_the_actual_path_of_a_packet_is_read_from_the_kernel(kernel: KernelState, text: str) -> None:
+def test_the_actual_path_of_a_packet_is_read_from_the_kernel(kernel: PathKernelState, text: str) -> None:
     state, line = found(kernel)["route"]
     assert state == "broken"
     assert text in line
 
 
 def test_a_host_may_send_its_packets_elsewhere() -> None:
-    kernel = KernelState(None, ENTRIES, netns=NamespaceState(RouteLookup("tun-vpn", table=254)), host=HOST)
+    kernel = PathKernelState(None, ENTRIES, netns=NetnsPathFacts(RouteLookup("tun-vpn", table=254)), host=HOST)
     assert "the host routes packets" not in found(kernel, "host")["route"][1]
     assert "via tun-vpn instead of weave" in found(kernel, "host")["route"][1]
 
@@ -367,9 +370,9 @@ def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> 
     assert text in line
 
 
-def egress_route(answer: RouteLookup, **settings: str) -> KernelState:
+def egress_route(answer: RouteLookup, **settings: str) -> PathKernelState:
     values = {name.replace("_", ".", 1): value for name, value in settings.items()}
-    return replace(gateway(), next_hop=None, host=HostNetwork(sysctls=values, egress_route=answer))
+    return replace(gateway(), next_hop=None, host=HostNetnsFacts(sysctls=values, egress_route=answer))
 
 
 EGRESS = [
@@ -390,7 +393,7 @@ EGRESS = [
 
 
 @pytest.mark.parametrize(("kernel", "state", "text"), EGRESS, ids=[text for *_, text in EGRESS])
-def test_what_leaves_the_network_is_forwarded_by_the_host(kernel: KernelState, state: str, text: str) -> None:
+def test_what_leaves_the_network_is_forwarded_by_the_host(kernel: PathKernelState, state: str, text: str) -> None:
     step = found(kernel, destination="192.0.2.1")["forward"]
     assert step[0] == state
     assert text in step[1]
@@ -482,7 +485,7 @@ FILTERS = [
 
 
 @pytest.mark.parametrize(("kernel", "text"), FILTERS, ids=[text for _, text in FILTERS])
-def test_a_firewall_in_the_container_or_on_its_host_is_found(kernel: KernelState, text: str) -> None:
+def test_a_firewall_in_the_container_or_on_its_host_is_found(kernel: PathKernelState, text: str) -> None:
     state, line = found(kernel)["firewall"]
     assert state == "broken"
     assert text in line
@@ -562,6 +565,6 @@ def test_probes_do_not_test_a_rule_for_other_users(rules: list[Any], is_reported
 
 
 def test_a_default_ttl_of_1_breaks_only_routed_paths() -> None:
-    routed = NamespaceState(RouteLookup("ethwe", ip_address("10.32.0.1")), default_ttl=1)
+    routed = NetnsPathFacts(RouteLookup("ethwe", ip_address("10.32.0.1")), default_ttl=1)
     assert "default TTL" in found(replace(KERNEL, netns=routed), destination="203.0.113.9")["route"][1]
     assert found(replace(KERNEL, netns=replace(NETNS, default_ttl=1)))["route"][0] == "ok"

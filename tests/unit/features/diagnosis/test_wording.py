@@ -28,7 +28,7 @@ from weave.features.diagnosis.trace.path import ANY_FLOW, TracePath
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.features.diagnosis.vip_check import find_first_path_fault
 from weave.features.vip import reasons
-from weave.features.vip.election import Claim, decide_action, rank_candidates
+from weave.features.vip.election import VipClaim, decide_action, rank_candidates
 from weave.features.vip.gossip import decode_claim, encode_claim
 from weave.features.vip.report import explain_ownerless_vip, find_vips_without_eligible_host, vip_report
 from weave.mesh.handshake.reasons import RefusalReason
@@ -135,8 +135,8 @@ def vip_elections() -> Iterator[object]:
     h1, h2, h3 = sorted(hosts)
     for code, term, is_alone in product(reasons.TEMPLATES, (0, 1), (False, True)):
         reason = reasons.Reason(code, ("a", "b"))
-        others = Claim(ineligibility=reason if is_alone else None)
-        sent_claims = {h1: Claim(term, bool(term), reason), h2: others, h3: others}
+        others = VipClaim(ineligibility=reason if is_alone else None)
+        sent_claims = {h1: VipClaim(term, bool(term), reason), h2: others, h3: others}
         claims = {host: decode_claim(encode_claim(claim)) for host, claim in sent_claims.items()}
         yield [claim.ineligibility for claim in claims.values()]
         yield [decide_action(vip, host, claims, hosts) for host in (h1, h2, h3)], rank_candidates(vip, claims, hosts)

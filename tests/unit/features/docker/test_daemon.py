@@ -4,7 +4,7 @@ import trio
 from trio.testing import MockClock
 
 from weave.errors import EnvironmentFailure
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 
 
 class SwitchedEngine:
@@ -25,7 +25,7 @@ class SwitchedEngine:
 
 async def test_docker_is_asked_until_it_answers_and_again_when_it_has_become_silent(autojump_clock: MockClock) -> None:
     engine, answered = SwitchedEngine(), []
-    daemon = Daemon(engine)  # type: ignore[arg-type]
+    daemon = DockerDaemon(engine)  # type: ignore[arg-type]
     daemon.on_connected.subscribe(lambda: answered.append(trio.current_time()))
     async with trio.open_nursery() as nursery:
         await nursery.start(daemon.run)
@@ -55,7 +55,7 @@ class SlowEngine(SwitchedEngine):
 
 async def test_a_container_is_identified_as_soon_as_docker_responds(autojump_clock: MockClock) -> None:
     engine = SlowEngine()
-    daemon = Daemon(engine, lambda: False)  # type: ignore[arg-type]
+    daemon = DockerDaemon(engine, lambda: False)  # type: ignore[arg-type]
     assert await daemon.list_networks() is None
     assert await daemon.find_joining_container("n1", "e1") is None
     engine.is_on = True
@@ -64,7 +64,7 @@ async def test_a_container_is_identified_as_soon_as_docker_responds(autojump_clo
 
 async def test_a_network_is_inspected_as_soon_as_docker_responds(autojump_clock: MockClock) -> None:
     engine = SwitchedEngine()
-    daemon = Daemon(engine)  # type: ignore[arg-type]
+    daemon = DockerDaemon(engine)  # type: ignore[arg-type]
     assert await daemon.inspect_network("n1") is None
     engine.is_on = True
     assert await daemon.inspect_network("n1") is not None

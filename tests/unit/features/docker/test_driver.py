@@ -13,12 +13,12 @@ from tests.unit.controllers.networks.host import build_networks
 from weave.addresses import IPNetwork
 from weave.controllers.networks.controller import Networks
 from weave.errors import EnvironmentFailure
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.protocol import build_plugin
-from weave.features.docker.engine import JoiningContainer
+from weave.features.docker.engine import ConnectingContainer
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import DockerNames
 
@@ -41,11 +41,11 @@ class FakeEngine:
         self.locked: set[str] = set()
         self.is_silent = False
 
-    async def find_endpoint(self, _network: str, _endpoint: str) -> JoiningContainer:
+    async def find_endpoint(self, _network: str, _endpoint: str) -> ConnectingContainer:
         if self.is_silent:
             await trio.sleep_forever()
         labels = {"app": "shop", "com.docker.compose.service": "web", "odd": "a b"}
-        return JoiningContainer(
+        return ConnectingContainer(
             "c0ffee",
             "web",
             labels,
@@ -101,7 +101,7 @@ def made(
     networks: Networks | None = None,
 ) -> DockerDriver:
     """Return the driver of a host."""
-    daemon = Daemon(engine)  # type: ignore[arg-type]
+    daemon = DockerDaemon(engine)  # type: ignore[arg-type]
     networks = networks or build_networks(home, ranges)
     addresses = DockerIpamDriver(address_manager=home.address_manager, networks=networks, daemon=daemon)
     return DockerDriver(

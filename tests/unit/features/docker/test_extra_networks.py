@@ -14,7 +14,7 @@ from weave.cni.reading import JsonFields
 from weave.controllers.containers.leases import read_netns_identity
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.extra_networks import LABEL, TABLE, SecondaryNetworks
-from weave.features.networks.records import AttachTarget, SecondaryInterfaceRecord
+from weave.features.networks.records import SecondaryInterfaceRecord, SecondaryInterfaceTarget
 
 CONTAINER = "c0ffee12" * 8
 
@@ -42,7 +42,7 @@ class FakeExtras:
     def records(self) -> Sequence[SecondaryInterfaceRecord]:
         return self.made
 
-    async def add(self, place: AttachTarget, desired: Sequence[SecondaryInterface]) -> None:
+    async def add(self, place: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterface]) -> None:
         self.made += [SecondaryInterfaceRecord(place, extra, read_netns_identity(place.netns), 1) for extra in desired]
 
 
@@ -104,7 +104,9 @@ async def test_what_was_attached_by_hand_returns_until_it_is_detached(directory:
     store, extras = MemoryStore(), FakeExtras()
     secondary_networks = await started(store, extras)
     for container in (CONTAINER, "blue"):
-        await secondary_networks.handle_attach(SecondaryInterfaceRecord(AttachTarget(container, ""), extra, "", 1))
+        await secondary_networks.handle_attach(
+            SecondaryInterfaceRecord(SecondaryInterfaceTarget(container, ""), extra, "", 1)
+        )
     extras = FakeExtras()
     secondary_networks = await started(store, extras)
     assert [record.key for record in extras.made] == [(CONTAINER, "net1")]

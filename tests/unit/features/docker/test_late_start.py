@@ -6,7 +6,7 @@ import pytest
 from trio.testing import MockClock
 
 from weave.errors import EnvironmentFailure
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.ipam import DEFERRED
 from weave.features.docker.late_start import start_failed_containers
 
@@ -57,5 +57,5 @@ async def test_only_what_lacked_a_router_is_started(
 ) -> None:
     engine = Engine(policy, error, network)
 
-    await start_failed_containers(Daemon(engine))  # type: ignore[arg-type]
+    await start_failed_containers(DockerDaemon(engine))  # type: ignore[arg-type]
     assert engine.started == is_started

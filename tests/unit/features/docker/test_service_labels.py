@@ -13,7 +13,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.services import LABEL, ServiceSpec, parse_service_label
 from weave.features.docker.driver.sandboxes import policy_labels
 from weave.features.docker.events import ContainerEvent
-from weave.features.docker.service_labels import ServiceLabels
+from weave.features.docker.service_labels import ServiceLabelController
 
 CONTAINER = "c0ffee" * 10
 
@@ -47,7 +47,7 @@ async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:
     async def define(spec: ServiceSpec, requests: Sequence[AddressRequest]) -> None:
         defined.append((spec, list(requests)))
 
-    services: Any = ServiceLabels(FakeEngine(label), FakeContainers(), define)  # type: ignore[arg-type]
+    services: Any = ServiceLabelController(FakeEngine(label), FakeContainers(), define)  # type: ignore[arg-type]
 
     await services.handle_event(ContainerEvent("rename", CONTAINER))
     assert not defined
@@ -60,8 +60,8 @@ async def test_a_label_defines_a_service_in_each_network_of_the_container() -> N
     label, networks = "shop 80:8080 http:/health", map(parse_network, ("10.40.1.0/24", "10.40.2.0/24"))
     desired = (parse_service_label(label), list(map(AnyInSubnet, networks)))
     assert await start(label) == [desired, desired]
-    assert desired[0].has_backend((), policy_labels({LABEL: label}))
-    assert not desired[0].has_backend((), policy_labels({LABEL: "shop2 80"}))
+    assert desired[0].selects_container((), policy_labels({LABEL: label}))
+    assert not desired[0].selects_container((), policy_labels({LABEL: "shop2 80"}))
 
 
 async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:
@@ -71,7 +71,7 @@ async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 
 
 async def test_a_label_without_effect_is_a_warning_until_the_container_is_removed() -> None:
-    labels = ServiceLabels(FakeEngine("shop"), FakeContainers(), None)  # type: ignore[arg-type]
+    labels = ServiceLabelController(FakeEngine("shop"), FakeContainers(), None)  # type: ignore[arg-type]
     await labels.handle_event(ContainerEvent("start", CONTAINER))
     assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0]
     await labels.handle_event(ContainerEvent("destroy", CONTAINER))

@@ -5,13 +5,15 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from weave.features.egress.inbound import filter_accepted_sockets, find_inbound_connections
-from weave.features.egress.ruleset import EgressState
+from weave.features.egress.ruleset import EgressTableContents
 from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
 from weave.system.tcp_sockets import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT, TcpSocket
 
 CONTAINER, REMOTE, VIP, EGRESS_IP = map(ip_address, ("10.32.0.2", "192.0.2.90", "192.0.2.50", "192.0.2.60"))
-STATE = EgressState(egress_ips={CONTAINER: EGRESS_IP}, internal_networks=frozenset({ip_network("10.32.0.0/12")}))
+STATE = EgressTableContents(
+    egress_ips={CONTAINER: EGRESS_IP}, internal_networks=frozenset({ip_network("10.32.0.0/12")})
+)
 SOCKET = TcpSocket(CONTAINER, 80, REMOTE, 40000, TCP_ESTABLISHED)
 SENT = NatEntry(IPPROTO_TCP, CONTAINER, 80, REMOTE, 40000, REMOTE, 40000, CONTAINER, 80, True, tcp_state=3)
 RECEIVED = NatEntry(IPPROTO_TCP, REMOTE, 40000, CONTAINER, 80, CONTAINER, 80, REMOTE, 40000, True, tcp_state=3)

@@ -7,7 +7,7 @@ import pytest
 from weave.addresses import IPAddress, ip_address
 from weave.api.egress import EgressRule, parse_egress_rule
 from weave.controllers.lww import LwwMap, VersionedValue
-from weave.features.egress.rule_copies import RuntimeRuleCache
+from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.names import PeerName
 
 ME, AUTHOR, OTHER = (PeerName(f"fe:00:00:00:00:0{number}") for number in (1, 2, 3))
@@ -20,7 +20,7 @@ class Host:
 
     def __init__(self, directory: Path, *, is_state_outdated: bool = False) -> None:
         self.rules = LwwMap[IPAddress, EgressRule]()
-        self.copies = RuntimeRuleCache(directory / "weave.sock", ME, self.rules)
+        self.copies = RuntimeEgressRuleCache(directory / "weave.sock", ME, self.rules)
         self.copies.recover(is_state_outdated=is_state_outdated)
 
     def receive(self, writer: PeerName, entry: VersionedValue[EgressRule] | None) -> None:
@@ -65,5 +65,5 @@ def test_a_sync_with_its_author_ends_a_provisional_rule(
     tmp_path: Path, author: PeerName, peers: list[PeerName], stays: bool
 ) -> None:
     host = restored_host(tmp_path, author)
-    host.copies.expire_after_sync([ME, *peers])
+    host.copies.remove_unconfirmed_rules([ME, *peers])
     assert host.rules.get(ADDRESS) == Host(tmp_path).rules.get(ADDRESS) == (RULE if stays else None)

@@ -5,17 +5,17 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from weave.features.egress.ruleset import (
-    Bridge,
-    EgressState,
+    EgressBridge,
+    EgressTableContents,
     block_client_commands,
     build_stale_conntrack_filter,
     egress_tables,
 )
 from weave.netlink.conntrack import NatEntry
 
-BRIDGE = Bridge("weave", "02:00:00:00:00:01", "02:00:00:00:00:ee")
+BRIDGE = EgressBridge("weave", "02:00:00:00:00:01", "02:00:00:00:00:ee")
 CLIENT, CLIENT6, EGRESS_IP = map(ip_address, ("10.32.0.5", "fd00::5", "192.168.1.60"))
-STATE = EgressState(
+STATE = EgressTableContents(
     gateway_macs={CLIENT: "02:00:00:00:00:ff", CLIENT6: BRIDGE.egress_mac},
     snat_addresses={CLIENT: EGRESS_IP},
     internal_networks=frozenset(map(ip_network, ("10.32.0.0/12", "10.32.0.0/24"))),
@@ -23,13 +23,13 @@ STATE = EgressState(
 )
 
 
-def digests(state: EgressState, bridge: Bridge) -> list[str]:
+def digests(state: EgressTableContents, bridge: EgressBridge) -> list[str]:
     return [table.digest for table in egress_tables(state, bridge)]
 
 
 def test_the_state_changes_only_elements_and_the_bridge_changes_the_rules() -> None:
-    assert digests(STATE, BRIDGE) == digests(EgressState(), BRIDGE)
-    assert digests(STATE, BRIDGE) != digests(STATE, Bridge("other", BRIDGE.mac, BRIDGE.egress_mac))
+    assert digests(STATE, BRIDGE) == digests(EgressTableContents(), BRIDGE)
+    assert digests(STATE, BRIDGE) != digests(STATE, EgressBridge("other", BRIDGE.mac, BRIDGE.egress_mac))
 
 
 def test_elements_give_each_client_its_gateway_and_egress_ip() -> None:

@@ -56,7 +56,7 @@ class Router(Host):
             self.me,
             self.store,
             AddressManager(self.ipam, None, [subnet], RemoteConflictChecker(list)),
-            self.ipam.others_use,
+            self.ipam.set_remotely_used_addresses,
         )
         self.exports = Exports(
             ExportDependencies(
@@ -88,7 +88,7 @@ class Router(Host):
                 await self.exports.publisher.recover()
                 for task in (
                     self.ipam.run,
-                    *self.clusters.base_component.tasks,
+                    *self.clusters.inter_cluster_mesh_component.tasks,
                     self.mesh.run,
                     *(task for component in self.components.components for task in component.tasks),
                 ):

@@ -15,7 +15,7 @@ from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.api.virtual_servers import VirtualServer
 from weave.controllers import synced
 from weave.dns.container_view import ContainerDnsView
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.exports import addresses, controller
 from weave.features.exports.cleanup import cleanup_component
 from weave.features.exports.publisher import TABLE
@@ -67,8 +67,8 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
         assert west.resolve("db.east.weave.local") == west.resolve("db.weave.local") == {str(ip)}
         assert west.pools == {
             "db.east": {
-                Frontend(ip, "tcp", 5432): Pool((Target(BACKEND, 6432),), True),
-                Frontend(ip, "udp", 70, 72): Pool((Target(BACKEND, 70),), True),
+                Frontend(ip, "tcp", 5432): Pool((BackendAddress(BACKEND, 6432),), True),
+                Frontend(ip, "udp", 70, 72): Pool((BackendAddress(BACKEND, 70),), True),
             }
         }
         assert render_service_imports(west.exports.reports()).splitlines()[1].split()[:3] == [

@@ -4,14 +4,14 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 from tests.unit.features.diagnosis.test_trace_steps import network
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.vip_check import _virtual_server_paths
 from weave.features.exports.findings import explain_missing_backends, virtual_server
 
 IP, FIRST, SECOND = map(ip_address, ("10.32.0.3", "10.48.0.1", "10.48.0.2"))
 HTTP = Frontend(IP, "tcp", 80)
-SERVER = virtual_server("shop/web", IP, {HTTP: Pool((Target(FIRST, 8080), Target(SECOND, 9090)))})
+SERVER = virtual_server("shop/web", IP, {HTTP: Pool((BackendAddress(FIRST, 8080), BackendAddress(SECOND, 9090)))})
 
 
 def test_backends_in_other_clusters_are_probed_only_on_their_own_target_port() -> None:

@@ -1,17 +1,17 @@
 """The selection of busy ports."""
 
-from weave.features.flow_cache.activity import IDLE_PORT_S, MAX_PORTS, PortActivity, read_packet_counts
+from weave.features.flow_cache.activity import IDLE_PORT_S, MAX_PORTS, BusyPortDetector, read_packet_counts
 
 WEB, DB = 11, 12
 
 
-def busy_ports(activity: PortActivity, packets: dict[int, int], now: float) -> set[int]:
+def busy_ports(activity: BusyPortDetector, packets: dict[int, int], now: float) -> set[int]:
     activity.update(packets, now)
     return {*activity.busy_ports}
 
 
 def test_a_port_has_the_programs_from_its_first_busy_second_until_it_is_idle_or_gone() -> None:
-    activity = PortActivity()
+    activity = BusyPortDetector()
     assert busy_ports(activity, {WEB: 1000, DB: 0}, 0) == set()
     assert busy_ports(activity, {WEB: 1100, DB: 100}, 1) == {WEB, DB}
     assert busy_ports(activity, {WEB: 1101}, 2) == {WEB}
@@ -19,7 +19,7 @@ def test_a_port_has_the_programs_from_its_first_busy_second_until_it_is_idle_or_
 
 
 def test_at_the_limit_a_busy_port_replaces_only_a_much_slower_port() -> None:
-    activity, first, late = PortActivity(), range(MAX_PORTS), MAX_PORTS
+    activity, first, late = BusyPortDetector(), range(MAX_PORTS), MAX_PORTS
     activity.update(dict.fromkeys([*first, late], 0), 0)
     activity.update({**dict.fromkeys(first, 100), late: 0}, 1)
     assert busy_ports(activity, {**dict.fromkeys(first, 200), late: 150}, 2) == {*first}
@@ -27,7 +27,7 @@ def test_at_the_limit_a_busy_port_replaces_only_a_much_slower_port() -> None:
 
 
 def test_many_ports_are_polled_less_often_and_need_the_same_rate() -> None:
-    activity, idle = PortActivity(), dict.fromkeys(range(800), 0)
+    activity, idle = BusyPortDetector(), dict.fromkeys(range(800), 0)
     activity.update(idle, 100)
     assert activity.poll_at == 117
     assert busy_ports(activity, {**idle, WEB: 49 * 17, DB: 50 * 17}, 117) == {DB}

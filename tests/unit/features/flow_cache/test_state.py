@@ -7,7 +7,7 @@ import pytest
 
 from weave.features.flow_cache import state
 from weave.features.flow_cache.activity import BUSY_PACKETS
-from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, ForwardTarget, Qdiscs
+from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, ForwardTarget, QdiscSnapshot
 from weave.net.bridge.ports import BridgePorts
 from weave.net.containers.registry import VethRecord
 from weave.net.model import SLEEVE, Attachment
@@ -16,7 +16,7 @@ from weave.netlink.qdiscs import Qdisc
 VXLAN, VXLAN6, WEB, DB = 4, 5, 11, 12
 FAR, FAR6, BEHIND_SLEEVE, UNKNOWN = 21, 22, 23, 99
 VTEP = ip_address("192.0.2.2").packed
-NO_QDISCS = Qdiscs.from_dump(0, [Qdisc(WEB, "noqueue")])
+NO_QDISCS = QdiscSnapshot.from_dump(0, [Qdisc(WEB, "noqueue")])
 
 
 def mac(number: int) -> bytes:
@@ -78,7 +78,7 @@ def test_other_flows_are_not_admitted(proposed: BridgedFlow, egress: int) -> Non
 
 @pytest.mark.parametrize("qdisc", [Qdisc(WEB, "ingress"), Qdisc(VXLAN, "tbf")])
 def test_a_flow_through_a_port_with_a_qdisc_is_not_admitted(qdisc: Qdisc) -> None:
-    assert state.find_forward_target(flow(WEB, WEB, FAR), VXLAN, PORTS, Qdiscs.from_dump(0, [qdisc])) is None
+    assert state.find_forward_target(flow(WEB, WEB, FAR), VXLAN, PORTS, QdiscSnapshot.from_dump(0, [qdisc])) is None
 
 
 def test_a_flow_is_retired_when_it_closes_slows_down_or_moves() -> None:
@@ -88,5 +88,5 @@ def test_a_flow_is_retired_when_it_closes_slows_down_or_moves() -> None:
     assert not state.should_evict(swept, busy, PORTS, NO_QDISCS)
     assert state.should_evict(swept, FlowUsage(packets=8), PORTS, NO_QDISCS)
     assert state.should_evict(swept, busy._replace(is_closed=1), PORTS, NO_QDISCS)
-    assert state.should_evict(swept, busy, PORTS, Qdiscs.from_dump(1, []))
+    assert state.should_evict(swept, busy, PORTS, QdiscSnapshot.from_dump(1, []))
     assert state.should_evict(swept, busy, replace(PORTS, vteps={mac(FAR): bytes([192, 0, 2, 3])}), NO_QDISCS)

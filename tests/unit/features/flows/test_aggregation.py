@@ -8,7 +8,7 @@ from weave.addresses import IPAddress
 from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
-from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNames
+from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
 from weave.features.flows.ruleset import TCP, UDP
 from weave.features.flows.snapshot import decode_store, encode_store
 
@@ -34,7 +34,7 @@ def endpoint(container: str, address: str, *, is_local: bool = True) -> Endpoint
     }
 
 
-def publish(ends: EndpointNames, endpoints: list[EndpointReport]) -> int:
+def publish(ends: EndpointNameResolver, endpoints: list[EndpointReport]) -> int:
     """Name who is on the network; return in how many turns that was."""
     return sum(1 for _ in ends.update(endpoints))
 
@@ -43,14 +43,16 @@ NAMES = {WEB: ["web.weave.local."]}
 
 
 @pytest.fixture
-def ends() -> EndpointNames:
-    made = EndpointNames([ip_network("10.32.0.0/12")], "weave.local.", lambda address: NAMES.get(str(address), []))
+def ends() -> EndpointNameResolver:
+    made = EndpointNameResolver(
+        [ip_network("10.32.0.0/12")], "weave.local.", lambda address: NAMES.get(str(address), [])
+    )
     publish(made, [endpoint("a" * 64, WEB), endpoint("b" * 64, DB), endpoint(EXPOSE_OWNER_ID, HOST)])
     return made
 
 
 @pytest.fixture
-def store(ends: EndpointNames) -> FlowStore:
+def store(ends: EndpointNameResolver) -> FlowStore:
     return FlowStore(ends)
 
 
@@ -97,13 +99,13 @@ def test_the_server_counts_only_clients_that_no_other_host_counts(store: FlowSto
     assert [row[2:] for row in seen(store)] == ([(2, None)] if counts else [])
 
 
-def test_flooded_packets_are_not_counted(store: FlowStore, ends: EndpointNames) -> None:
+def test_flooded_packets_are_not_counted(store: FlowStore, ends: EndpointNameResolver) -> None:
     publish(ends, [endpoint("a" * 64, WEB, is_local=False), endpoint("b" * 64, DB)])
     store.update({"opened4": {key(WEB, DB): 1, key(DB, WEB): 1}, "carried4": {key(WEB, DB): 60}}, 0)
     assert seen(store) == [("b" * 12, "web", 1, 0)]
 
 
-def test_removed_container_keeps_its_name_after_address_reuse(store: FlowStore, ends: EndpointNames) -> None:
+def test_removed_container_keeps_its_name_after_address_reuse(store: FlowStore, ends: EndpointNameResolver) -> None:
     publish(ends, [endpoint("b" * 64, DB)])
     store.update({"opened4": {key(WEB, DB): 1}}, 0)
     publish(ends, [endpoint("c" * 64, DB), endpoint("d" * 64, WEB)])
@@ -112,7 +114,7 @@ def test_removed_container_keeps_its_name_after_address_reuse(store: FlowStore, 
     assert seen(decode_store(encode_store(store), ends)) == seen(store)
 
 
-def test_an_end_that_becomes_known_later_gets_its_name(store: FlowStore, ends: EndpointNames) -> None:
+def test_an_end_that_becomes_known_later_gets_its_name(store: FlowStore, ends: EndpointNameResolver) -> None:
     late = "10.32.0.3"
     store.update({"opened4": {key(WEB, late): 1}}, 0)
     publish(ends, [endpoint("a" * 64, WEB), endpoint("e" * 64, late)])
@@ -122,7 +124,7 @@ def test_an_end_that_becomes_known_later_gets_its_name(store: FlowStore, ends: E
 
 def test_a_container_keeps_its_name_if_its_dns_record_is_removed_before_its_endpoint() -> None:
     records = ["db.weave.local."]
-    made, rows = EndpointNames([], "weave.local.", lambda _: records), [endpoint("a" * 64, DB)]
+    made, rows = EndpointNameResolver([], "weave.local.", lambda _: records), [endpoint("a" * 64, DB)]
     publish(made, rows)
     records.clear()
     made.invalidate_names(ip_address(DB))
@@ -141,7 +143,7 @@ def test_only_changed_endpoints_are_processed_in_batches(monkeypatch: pytest.Mon
         asked.append(str(address))
         return NAMES.get(str(address), [])
 
-    made = EndpointNames([], "weave.local.", names)
+    made = EndpointNameResolver([], "weave.local.", names)
     crowd = [endpoint("a" * 64, str(ip_address(0x0A300000 + number))) for number in range(10 * UPDATE_BATCH)]
     assert publish(made, crowd) >= 20
     assert len(asked) == len(crowd)
@@ -167,7 +169,7 @@ def test_flows_expire_after_an_hour_or_when_the_store_is_full(store: FlowStore) 
     assert key(DB, WEB) not in store.flows
 
 
-def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNames) -> None:
+def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNameResolver) -> None:
     totals = {"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}, "served4": {key(OUTSIDE, DB): 1}}
     store.update(totals, 0)
     restored = decode_store(encode_store(store), ends)
@@ -188,7 +190,7 @@ def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNames) -> 
         '{"format": 1, "seen": 1, "ends": [["a"]], "flows": []}',
     ],
 )
-def test_a_file_that_makes_no_sense_is_refused(ends: EndpointNames, text: str) -> None:
+def test_a_file_that_makes_no_sense_is_refused(ends: EndpointNameResolver, text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         decode_store(text, ends)
 

@@ -10,7 +10,7 @@ import pytest
 from weave.api.flows import MAX_SINCE_S, FlowEndpointReport
 from weave.features.flows import history_file as files
 from weave.features.flows.aggregation import FlowStore
-from weave.features.flows.endpoints import EndpointNames
+from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history import FORMAT, MAX_PAIRS, FlowHistory, HistoryEntry, decode_history, encode_history
 from weave.features.flows.history_file import HistoryFile, history_path
 from weave.features.flows.ruleset import TCP
@@ -86,11 +86,11 @@ def test_a_file_that_makes_no_sense_is_reported_and_replaced(
 
 
 def test_history_survives_a_reboot(tmp_path: Path) -> None:
-    store = FlowStore(EndpointNames([ip_network("10.32.0.0/12")], "weave.local.", None))
+    store = FlowStore(EndpointNameResolver([ip_network("10.32.0.0/12")], "weave.local.", None))
     key = ip_address("198.51.100.7").packed + ip_address("10.32.0.2").packed + bytes([TCP, 0, 0, 0, 0, 80, 0, 0])
     store.update({"served4": {key: 3}}, time.monotonic())
     before, after = (HistoryFile(tmp_path / "flows", "h1") for _ in range(2))
-    before.merge(store)
+    before.merge_new_flows(store)
     before.save()
     after.load()
     [found] = after.reports(7 * DAY_S, [])

@@ -19,7 +19,7 @@ from weave.netlink.set_elements import (
     NFTA_COUNTER_PACKETS,
     NFTA_EXPR_DATA,
     NFTA_SET_ELEM_EXPR,
-    CountedElement,
+    ElementWithCounters,
     read_elements,
 )
 
@@ -40,7 +40,7 @@ def element(key: bytes, packets: int, octets: int) -> bytes:
 def test_elements_are_read_with_their_counters() -> None:
     body = GENERIC.pack(7, 0, 0) + nested(NFTA_SET_ELEM_LIST_ELEMENTS, element(KEY, 3, 300), element(KEY6, 1, 1 << 40))
     found = list(read_elements(body))
-    assert found == [CountedElement(KEY, 3, 300), CountedElement(KEY6, 1, 1 << 40)]
+    assert found == [ElementWithCounters(KEY, 3, 300), ElementWithCounters(KEY6, 1, 1 << 40)]
     assert read_counter_totals("opened4", found) == {KEY: 3, KEY6: 1}
     assert read_counter_totals("carried4", found) == {KEY: 300, KEY6: 1 << 40}
 

@@ -17,8 +17,8 @@ from weave.cni.reading import JsonFields
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultAddress, ResultInterface
 from weave.controllers.cni import delegation
-from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaces
-from weave.features.networks.records import TABLE, AttachTarget
+from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaceController
+from weave.features.networks.records import TABLE, SecondaryInterfaceTarget
 from weave.net.containers.secondary_links import SecondaryLinks
 
 
@@ -77,11 +77,13 @@ class Host:
         self.gateways: list[tuple[str, Sequence[IPAddress]]] = []
         self.netns = tmp_path / "netns"
         self.netns.write_text("")
-        self.place = AttachTarget("c1", str(self.netns), "eth0")
+        self.place = SecondaryInterfaceTarget("c1", str(self.netns), "eth0")
         self.extras = self.started()
 
-    def started(self) -> SecondaryInterfaces:
-        return SecondaryInterfaces(self.store, {"wire": self.plugin}, self._use_gateways, Path("/nowhere"), self.links)
+    def started(self) -> SecondaryInterfaceController:
+        return SecondaryInterfaceController(
+            self.store, {"wire": self.plugin}, self._use_gateways, Path("/nowhere"), self.links
+        )
 
     async def _use_gateways(self, netns: Path, interface: str, gateways: Sequence[IPAddress]) -> None:
         self.gateways.append((interface, gateways))
@@ -149,23 +151,23 @@ async def test_a_container_that_started_again_gets_its_interface_again(
     host.netns.unlink()
     new = tmp_path / "new"
     new.write_text("")
-    await host.extras.add(AttachTarget("c1", str(new), "eth0"), desired("net1"))
+    await host.extras.add(SecondaryInterfaceTarget("c1", str(new), "eth0"), desired("net1"))
     assert host.plugin.calls == ["ADD net1", "DEL net1", "ADD net1"]
 
 
 async def test_requests_do_not_touch_interfaces_of_others(tmp_path: Path, autojump_clock: MockClock) -> None:
     host = Host(tmp_path)
     await host.extras.add(host.place, desired("net1"))
-    await host.extras.add(AttachTarget("c1", str(host.netns)), desired("net2"))
+    await host.extras.add(SecondaryInterfaceTarget("c1", str(host.netns)), desired("net2"))
     with pytest.raises(Conflict, match="net1 of container c1 exists already"):
-        await host.extras.add(AttachTarget("c1", str(host.netns)), desired("net1"))
+        await host.extras.add(SecondaryInterfaceTarget("c1", str(host.netns)), desired("net1"))
     await host.extras.remove("c1", owner="")
     assert [record.request.interface for record in host.extras.records()] == ["net1"]
 
 
 async def test_a_conflict_names_a_namespace_in_full(tmp_path: Path, autojump_clock: MockClock) -> None:
     host = Host(tmp_path)
-    place = AttachTarget("camera-recorder-2", str(host.netns))
+    place = SecondaryInterfaceTarget("camera-recorder-2", str(host.netns))
     await host.extras.add(place, desired("net1"))
     with pytest.raises(Conflict, match="container camera-recorder-2 exists already"):
         await host.extras.add(place, desired("net1"))
@@ -194,7 +196,7 @@ async def test_only_a_container_gets_interfaces(
 ) -> None:
     host = Host(tmp_path)
     with pytest.raises(CniError, match=fragment):
-        await host.extras.add(AttachTarget("c1", path), desired("net1"))
+        await host.extras.add(SecondaryInterfaceTarget("c1", path), desired("net1"))
     assert host.plugin.calls == []
 
 
@@ -205,7 +207,7 @@ async def test_a_program_that_hangs_is_ended(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(delegation, "DEADLINE_S", 0.2)
 
     host = Host(tmp_path)
-    place = AttachTarget("c1", str(host.netns), cni_path=(str(tmp_path),))
+    place = SecondaryInterfaceTarget("c1", str(host.netns), cni_path=(str(tmp_path),))
     with pytest.raises(CniError, match="net1 in network lan: the plugin program timed out after"):
         await host.extras.add(place, desired("net1", configuration={"name": "lan", "type": "program"}))
     assert host.extras.records() == []
@@ -234,7 +236,7 @@ async def test_a_bad_program_is_named_and_forgotten(tmp_path: Path, body: str | 
         program.chmod(0o755)
 
     host = Host(tmp_path)
-    place = AttachTarget("c1", str(host.netns), cni_path=(str(tmp_path),))
+    place = SecondaryInterfaceTarget("c1", str(host.netns), cni_path=(str(tmp_path),))
     configuration = {"name": "lan", "type": "program"}
     with pytest.raises(CniError, match=fragment) as caught:
         await host.extras.add(place, desired("net1", configuration=configuration))
@@ -254,7 +256,7 @@ async def test_attach_fails_if_the_plugin_ignores_the_mac(tmp_path: Path) -> Non
     host = Host(tmp_path)
     with pytest.raises(CniError, match="instead of 02:00:00:00:70:01"):
         await host.extras.add(
-            AttachTarget("c1", str(host.netns)), desired("net1", capabilities={"mac": "02:00:00:00:70:01"})
+            SecondaryInterfaceTarget("c1", str(host.netns)), desired("net1", capabilities={"mac": "02:00:00:00:70:01"})
         )
     assert host.plugin.calls == ["ADD net1", "DEL net1"]
 

@@ -11,7 +11,7 @@ from tests.unit.features.networks.test_controller import Host, Plugin
 from weave.cni.errors import CniError
 from weave.cni.request import CniCall, RawCniRequest, parse_cni_call
 from weave.cni.result import CniResult
-from weave.features.networks.pod_plugin import PodPlugin
+from weave.features.networks.pod_plugin import PodCniPlugin
 from weave.features.networks.pods import PodInterfaces
 
 NETWORKS = [
@@ -28,7 +28,7 @@ class Node(Host):
         self.pods = PodInterfaces(self.store)
         self.weave = Plugin()
         self.weave.calls = self.plugin.calls
-        self.whole = PodPlugin(self.weave, self.extras, self.pods)
+        self.whole = PodCniPlugin(self.weave, self.extras, self.pods)
 
     async def select(self, *interfaces: object, **own: object) -> None:
         pod = {"pod": "shop/web", "uid": "1-2", "interfaces": interfaces, "own": own}

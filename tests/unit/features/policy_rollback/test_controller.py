@@ -15,9 +15,13 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.policy_change import PolicyChange, decode_change, encode_change
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.policy_rollback import core
-from weave.features.policy_rollback.controller import MAX_BACKOFF_S, PolicyChanges, roll_back
+from weave.features.policy_rollback.controller import (
+    MAX_BACKOFF_S,
+    PolicyRollbackController,
+    roll_back_journalled_change,
+)
 from weave.features.policy_rollback.core import (
-    ChangeLease,
+    PolicyChangeLease,
     PolicyWrite,
     RollbackAction,
     RollbackJournal,
@@ -33,19 +37,19 @@ contents = st.none() | st.binary(max_size=3)
 
 
 def test_a_change_stays_while_its_command_waits_and_no_longer() -> None:
-    lease = ChangeLease(deadline=300, client_expires_at=10)
-    lease.poll_started()
+    lease = PolicyChangeLease(deadline=300, client_expires_at=10)
+    lease.record_long_poll_start()
     assert (lease.rollback_time, lease.rollback_reason(299)) == (300, "")
-    lease.poll_ended(20, is_broken=False)
+    lease.record_long_poll_end(20, is_broken=False)
     assert (lease.rollback_time, lease.rollback_reason(20)) == (20 + core.RENEW_S, "")
-    lease.poll_started()
-    lease.poll_ended(25, is_broken=True)
+    lease.record_long_poll_start()
+    lease.record_long_poll_end(25, is_broken=True)
     assert (lease.rollback_time, lease.rollback_reason(25)) == (25, core.LOST)
 
 
 def test_a_command_that_hangs_cannot_keep_a_change() -> None:
-    lease = ChangeLease(deadline=300, client_expires_at=10)
-    lease.poll_started()
+    lease = PolicyChangeLease(deadline=300, client_expires_at=10)
+    lease.record_long_poll_start()
     assert lease.rollback_reason(300) == core.LATE
 
 
@@ -126,14 +130,14 @@ class Host:
     def __init__(self, place: Path, clock: MockClock) -> None:
         self.place, self.clock = place, clock
         self.journal = place / "weave.db.policy-change"
-        self.changes = PolicyChanges(self.journal)
+        self.changes = PolicyRollbackController(self.journal)
         (place / "old.yaml").write_bytes(OLD)
         (place / "old.yaml").chmod(0o640)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Run the controller during the block, as one router process."""
-        self.changes = PolicyChanges(self.journal)
+        self.changes = PolicyRollbackController(self.journal)
         await self.changes.recover()
         async with trio.open_nursery() as nursery:
             await nursery.start(self.changes.run)
@@ -231,7 +235,7 @@ async def test_a_router_that_was_killed_goes_on_watching(host: Host, returns: bo
 async def test_reset_rolls_a_change_back(host: Host, mock_clock: MockClock) -> None:
     async with host.running():
         await host.begin()
-    await roll_back(host.journal)
+    await roll_back_journalled_change(host.journal)
     assert host.files() == BEFORE
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.kube.server import AUTHORITY, Reply, Request, serving
 from weave.api.policy_change import PolicyChange
 from weave.errors import EnvironmentFailure
-from weave.features.policy_rollback.controller import PolicyChanges, roll_back
+from weave.features.policy_rollback.controller import PolicyRollbackController, roll_back_journalled_change
 from weave.features.policy_rollback.core import canonical_json
 
 POLICIES = "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies"
@@ -78,13 +78,13 @@ async def test_objects_are_restored(tmp_path: Path, is_killed: bool) -> None:
     async def scene() -> None:
         async with serving(api) as server:
             access = {"server": server.url, "authority": AUTHORITY, "token": "mine"}
-            changes = PolicyChanges(journal)
+            changes = PolicyRollbackController(journal)
             name = await changes.begin(PolicyChange(contents, 60, access))
             assert api.contents().keys() == {"old", "new"}
             old = api.objects[f"{POLICIES}/old"]
             assert (old["metadata"]["labels"], old["spec"]["podSelector"]) == ({"tool": "helm"}, {})
             if is_killed:
-                await roll_back(journal)
+                await roll_back_journalled_change(journal)
                 return
             api.is_down = True
             with pytest.raises(EnvironmentFailure):

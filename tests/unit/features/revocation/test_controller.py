@@ -82,7 +82,7 @@ class Host:
             hosts=KnownHosts(lambda: self.offline, is_joining=lambda: is_joining),
             previous_passwords=[name for name in accepts if name == PREVIOUS],
         )
-        registry = ComponentRegistry([self.revocations.base_component, self.revocations.component])
+        registry = ComponentRegistry([self.revocations.admission_component, self.revocations.component])
         self.mesh.admit_peer.subscribe(registry.admit_peer.first_result)
         self.mesh.on_peers_changed.subscribe(lambda: registry.peers_changed(self.mesh.core.reachable_peers()))
 
@@ -111,7 +111,7 @@ class Host:
 async def running(*hosts: Host) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for host in hosts:
-            await host.revocations.base_component.recover()
+            await host.revocations.admission_component.recover()
             for task in (*(mesh.run for mesh in reversed(host.meshes)), *host.revocations.component.tasks):
                 await nursery.start(task)
         yield
@@ -397,7 +397,7 @@ async def test_a_revoked_host_gains_nothing_by_a_revocation_through_an_offline_h
     async with partitioned(a, b, x):
         await a.revocations.revoke({x.name})
         x.dial(b)
-        await until(lambda: b.name in x.revocations._remaining_peers((), None))
+        await until(lambda: b.name in x.revocations._peers_remaining_after_revocation((), None))
         monkeypatch.setattr(controller, "CONFIRM_S", 0.0)
         await x.revocations.revoke({Host("z").name})
         await until(lambda: b.password == x.password)
@@ -417,7 +417,7 @@ async def test_a_revoked_host_cannot_retire_the_new_password_of_a_host_that_stil
         with pytest.raises(Conflict, match="b has switched to a password that this host does not have"):
             x.revocations.plan_revocation(())
         gate = x.mesh.gate  # a modified router omits that check
-        members = x.revocations._identities({x.name, b.name})
+        members = x.revocations._peer_identities({x.name, b.name})
         gate.adopt(gate.keyring.revoke((), members, controller.Secret("own", stretch("own")), b"1" * 16))
         await until(lambda: b.revocations.component.refusal_counts() or b.removals)
         assert b.password == a.password

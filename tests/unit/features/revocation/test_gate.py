@@ -12,7 +12,7 @@ from weave.mesh.handshake.exchange import HandshakeRefused, HandshakeResult, Hel
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.identity import Identity
 from weave.mesh.invitations import JOINING_PEER
-from weave.mesh.messages import Delta, Disconnect, Unicast
+from weave.mesh.messages import Disconnect, GossipDelta, Unicast
 
 OLD, NEW, CONCURRENT, MERGED = map(secret, "oncm")
 ME, MEMBER, REVOKED, UNLISTED = (
@@ -22,7 +22,7 @@ ME, MEMBER, REVOKED, UNLISTED = (
 MEMBERS = [ME.identity.encode(), MEMBER.identity.encode()]
 RECORD = Keyring((OLD,)).revoke([REVOKED.identity.name], MEMBERS, NEW, b"1" * 16)
 CONCURRENT_RECORD = Keyring((OLD,)).revoke([UNLISTED.identity.name], MEMBERS, CONCURRENT, b"2" * 16)
-GOSSIP = Delta("dns", ())
+GOSSIP = GossipDelta("dns", ())
 
 
 @dataclass(eq=False)
@@ -90,11 +90,11 @@ def test_a_restored_record_decides_admission(
     gate: RevocationGate, hello: Hello, psk: bytes, reason: RefusalReason | None
 ) -> None:
     gate.restore(RECORD)
-    assert gate.refusal(hello, psk) is reason
+    assert gate.refusal_reason(hello, psk) is reason
 
 
 def test_a_peer_that_is_revoked_during_its_handshake_is_refused(gate: RevocationGate) -> None:
-    assert gate.refusal(REVOKED, OLD.psk) is None
+    assert gate.refusal_reason(REVOKED, OLD.psk) is None
     gate.adopt(RECORD)
     with pytest.raises(HandshakeRefused):
         connect(gate, REVOKED)

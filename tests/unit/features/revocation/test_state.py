@@ -11,7 +11,7 @@ from weave.names import PeerName
 
 OLD, NEW, MANUAL, SECOND = map(secret, "onms")
 RECORD = Keyring((OLD,)).revoke([X], [b"member"], NEW, b"1" * 16)
-REVOKED = Keyring((OLD,)).adopt(RECORD)
+REVOKED = Keyring((OLD,)).with_revocation_record(RECORD)
 
 
 @pytest.mark.parametrize(
@@ -31,11 +31,11 @@ def test_after_a_restart_only_retired_passwords_are_replaced(configured, used, i
 
 
 def test_a_revocation_also_retires_a_second_password_that_the_issuer_did_not_have() -> None:
-    assert Keyring((SECOND, OLD)).adopt(RECORD).secrets == (NEW,)
+    assert Keyring((SECOND, OLD)).with_revocation_record(RECORD).secrets == (NEW,)
 
 
 def test_an_outdated_record_does_not_replace_a_later_password() -> None:
-    assert Keyring((MANUAL,)).adopt(RECORD).secrets == (MANUAL,)
+    assert Keyring((MANUAL,)).with_revocation_record(RECORD).secrets == (MANUAL,)
 
 
 @pytest.mark.parametrize(
@@ -49,13 +49,13 @@ def test_an_outdated_record_does_not_replace_a_later_password() -> None:
     ],
 )
 def test_only_members_may_use_a_retired_password(peer, identity, used, reason) -> None:
-    assert REVOKED.refusal(peer, identity, used.psk) is reason
+    assert REVOKED.refusal_reason(peer, identity, used.psk) is reason
 
 
 def test_a_manual_password_change_makes_the_record_inactive() -> None:
     keyring = Keyring((MANUAL,), REVOKED.record)
-    assert keyring.refusal(X, b"stolen", MANUAL.psk) is None
-    assert keyring.refusal(Y, b"member", OLD.psk) is RefusalReason.PASSWORD_REPLACED
+    assert keyring.refusal_reason(X, b"stolen", MANUAL.psk) is None
+    assert keyring.refusal_reason(Y, b"member", OLD.psk) is RefusalReason.PASSWORD_REPLACED
     assert keyring.compare_record(Keyring((MANUAL,)).revoke([Y], [], SECOND, b"2" * 16)) is RecordOrder.NEWER
 
 
@@ -74,7 +74,7 @@ def test_a_second_revocation_supersedes_the_first() -> None:
         {X, Y},
         (NEW.psk, OLD.psk),
     )
-    assert REVOKED.adopt(second).secrets == (SECOND,)
+    assert REVOKED.with_revocation_record(second).secrets == (SECOND,)
 
 
 def test_peers_that_are_reachable_only_through_a_revoked_host_do_not_remain() -> None:
@@ -104,10 +104,10 @@ def test_peers_that_are_reachable_only_through_a_revoked_host_do_not_remain() ->
 @pytest.mark.parametrize("configured", [(SECOND, OLD), (OLD, SECOND), (SECOND,)], ids=["both", "both, reversed", "new"])
 def test_joining_two_networks_that_both_had_a_revocation_merges_no_records(configured) -> None:
     other = Keyring((MANUAL,))
-    other = other.adopt(other.revoke([Y], [b"other"], SECOND, b"2" * 16))
+    other = other.with_revocation_record(other.revoke([Y], [b"other"], SECOND, b"2" * 16))
     joining = Keyring(configured, REVOKED.record)
     if joining.compare_record(other.record) is RecordOrder.NEWER:
-        joining = joining.adopt(other.record)
+        joining = joining.with_revocation_record(other.record)
     assert SECOND in joining.secrets
     assert {
         joining.compare_record(other.record),
@@ -118,7 +118,7 @@ def test_joining_two_networks_that_both_had_a_revocation_merges_no_records(confi
 
 
 def test_a_password_that_expired_at_an_adoption_can_still_become_the_primary_password() -> None:
-    keyring = Keyring((NEW, MANUAL)).adopt(RECORD)
+    keyring = Keyring((NEW, MANUAL)).with_revocation_record(RECORD)
     assert keyring.secrets == (NEW,)
     assert Keyring((MANUAL, NEW), keyring.record, keyring.expired_psks).secrets == (MANUAL, NEW)
 
@@ -126,14 +126,16 @@ def test_a_password_that_expired_at_an_adoption_can_still_become_the_primary_pas
 def side_of_partition(*passwords: str, other: bytes) -> Keyring:
     keyring = Keyring((OLD,))
     for password in passwords:
-        keyring = keyring.adopt(keyring.revoke([X], [], secret(password), password.encode() * 16, [other]))
+        keyring = keyring.with_revocation_record(
+            keyring.revoke([X], [], secret(password), password.encode() * 16, [other])
+        )
     return keyring
 
 
 def test_both_sides_of_a_partition_share_a_key_after_several_revocations() -> None:
     west, east = side_of_partition("a", "b", other=b"east"), side_of_partition("c", "d", other=b"west")
     assert west.select_psk(b"east", east.password_id) == OLD.psk
-    assert east.refusal(Y, b"west", OLD.psk, west.password_id) is None
+    assert east.refusal_reason(Y, b"west", OLD.psk, west.password_id) is None
     assert (west.compare_record(east.record), east.compare_record(west.record)) == (
         RecordOrder.CONCURRENT,
         RecordOrder.CONCURRENT,
@@ -147,5 +149,5 @@ def test_both_sides_of_a_partition_share_a_key_after_several_revocations() -> No
 )
 def test_only_a_listed_host_with_a_concurrent_record_may_merge(peer, identity, password_id) -> None:
     west = side_of_partition("a", "b", other=b"east")
-    assert west.refusal(peer, identity, OLD.psk, password_id) is not None
+    assert west.refusal_reason(peer, identity, OLD.psk, password_id) is not None
     assert not west.may_receive_record(peer, identity, OLD.psk, password_id)

@@ -15,7 +15,7 @@ from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress, IPInterface, ip_network, parse_interface
 from weave.api.address_request import AddressRequest, SpecificAddress
 from weave.api.control import ContainerAttachment
-from weave.controllers.synced import InitialSync
+from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments
@@ -23,7 +23,7 @@ from weave.features.services import balancer, local_backends, tables
 from weave.features.services.controller import Services
 from weave.features.services.gossip import BACKENDS, Backend
 from weave.features.services.namespaces import Client
-from weave.features.vip.feature import Vips
+from weave.features.vip.feature import VipFeature
 from weave.hooks import Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
@@ -88,7 +88,7 @@ class Host:
         )
         exposure: Any = SimpleNamespace(on_addresses=Hook(), is_gateway=False, is_exposed=False)
         store = MemoryStore()
-        synced = InitialSync(ME, expects_peers=False)
+        synced = InitialGossipSync(ME, expects_peers=False)
         self.services = Services(
             settings,
             mesh=mesh,
@@ -103,7 +103,7 @@ class Host:
             exposure=exposure,
             containers=SimpleNamespace(attachments=lambda: self.attachments),
             endpoints=self._endpoints,
-            vips=Vips(
+            vips=VipFeature(
                 settings, mesh, ME, store, exposure, synced, self._endpoints, drain_store=store, attachments=list
             ),
         )

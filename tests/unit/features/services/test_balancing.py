@@ -4,9 +4,9 @@ import pytest
 
 from weave.addresses import IPAddress, parse_address, parse_interface, parse_network
 from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.services.balancing import (
-    UsableHosts,
+    UsableBackendHosts,
     client_pools,
     eligible_backends,
     external_pools,
@@ -25,7 +25,7 @@ BACKENDS = {
     H2: (Backend(WEB2, BackendState.UP),),
     H3: (Backend(NEW, BackendState.STARTING), Backend(ELSEWHERE, BackendState.UP)),
 }
-ALL = UsableHosts(H1, frozenset({H1, H2, H3}))
+ALL = UsableBackendHosts(H1, frozenset({H1, H2, H3}))
 SHOP = Service(
     ServiceSpec(
         "shop", (ServicePort(80, 8080, "tcp"), ServicePort(500, 500, "udp", count=100)), "web", HealthCheck("tcp", 8080)
@@ -49,7 +49,7 @@ SHOP = Service(
 def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
     me: PeerName, reachable: set[PeerName], recent: set[PeerName], prefer_local: bool, expected: list[IPAddress]
 ) -> None:
-    hosts = UsableHosts(me, frozenset(reachable), frozenset(recent))
+    hosts = UsableBackendHosts(me, frozenset(reachable), frozenset(recent))
     assert eligible_backends(BACKENDS, V4, hosts, prefer_local=prefer_local) == expected
     assert eligible_backends(BACKENDS, V6, hosts, prefer_local=prefer_local) == []
 
@@ -57,9 +57,9 @@ def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
 def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_connections() -> None:
     pool = internal_pools(SHOP, BACKENDS, ALL, prefer_local=True)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
     assert pool == Pool(
-        (Target(WEB1, 8080),),
-        standby=frozenset({Target(WEB2, 8080)}),
-        draining=frozenset({Target(SICK, 8080), Target(NEW, 8080)}),
+        (BackendAddress(WEB1, 8080),),
+        standby_backends=frozenset({BackendAddress(WEB2, 8080)}),
+        draining=frozenset({BackendAddress(SICK, 8080), BackendAddress(NEW, 8080)}),
     )
 
 
@@ -68,7 +68,7 @@ def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_tho
     assert [item.address for item in external_pools(SHOP, BACKENDS, ALL)[ports].backends] == [WEB1, WEB2, ELSEWHERE]
     found = client_pools(SHOP, [SECOND], BACKENDS, ALL, has_external_ips=True)
     assert {frontend.address for frontend in found} == {SHOP.addresses[1].ip, EXTERNAL_IP}
-    assert found[ports].backends == (Target(ELSEWHERE, 500),)
+    assert found[ports].backends == (BackendAddress(ELSEWHERE, 500),)
 
 
 def states(*failures: str) -> list[BackendState]:

@@ -73,7 +73,7 @@ async def test_the_backends_of_an_unreachable_host_are_a_last_resort_while_its_r
 
 async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autojump_clock: MockClock) -> None:
     loads = host.loads
-    await host.services.prepare_container(host.attach("late", "10.32.0.4"))
+    await host.services.wait_until_services_reachable(host.attach("late", "10.32.0.4"))
     assert host.loads == loads + 1
 
 
@@ -139,7 +139,7 @@ async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
     host.kernel.actual = TableSchema()
     monkeypatch.setattr(balancer, "end_stale_connections", lambda *_: host.kernel.log.append("scan"))
     host.services._balancer.backends.request_conntrack_scan()
-    await host.services._balancer.apply()
+    await host.services._balancer.sync_container_tables()
     assert delete_commands(SERVICES) in takewhile(lambda event: event != "scan", host.kernel.log)
     assert "scan" in host.kernel.log
 

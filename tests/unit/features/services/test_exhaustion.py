@@ -34,11 +34,11 @@ async def test_a_backend_stays_up_while_its_health_check_cannot_run(
     backends.select_backends(["shop"], {"shop": SHOP}, [WEB], lambda _: ["web"])
     with monkeypatch.context() as patch:
         patch.setattr(local_backends, "run_health_check", succeed)
-        await backends.run_due_checks(None, lambda: None)
+        await backends.run_due_health_checks(None, lambda: None)
     with free_descriptors(0):
         for _ in range(5):
             await trio.sleep_until(backends.next_check_at)
-            await backends.run_due_checks(None, lambda: None)
+            await backends.run_due_health_checks(None, lambda: None)
     assert [backend.state for backend in backends.take_changes(lambda *_: False)["shop"]] == [BackendState.UP]
     assert caplog.messages == ["health check postponed"]
 

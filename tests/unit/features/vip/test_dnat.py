@@ -9,13 +9,13 @@ from trio.testing import MockClock
 
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
-from weave.controllers.synced import InitialSync
-from weave.features.balancing.connections import PoolSnapshot
-from weave.features.balancing.pools import Frontend, Pool, Target
+from weave.controllers.synced import InitialGossipSync
+from weave.features.balancing.connections import BackendPoolSnapshot
+from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.vip import dnat
 from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
-from weave.features.vip.election import Claim
+from weave.features.vip.election import VipClaim
 from weave.features.vip.former_backends import open_connection_ports
 from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
@@ -30,7 +30,7 @@ from weave.system.tcp_sockets import parse_tcp_sockets
 
 OWNER, FORMER = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
 VIP = ip_address("192.0.2.1")
-POOLS = {Frontend(VIP, "tcp", 80): Pool((Target(ip_address("10.32.0.1"), 8080),))}
+POOLS = {Frontend(VIP, "tcp", 80): Pool((BackendAddress(ip_address("10.32.0.1"), 8080),))}
 
 
 class Host:
@@ -45,7 +45,7 @@ class Host:
             mesh,
             self.me,
             SimpleNamespace(on_addresses=Hook()),
-            InitialSync(self.me, expects_peers=False),
+            InitialGossipSync(self.me, expects_peers=False),
         )
         self.endpoints: list[Endpoint] = []
         self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, self.endpoints.copy)
@@ -70,7 +70,7 @@ async def test_a_failed_host_changes_only_one_set(
     host = Host(monkeypatch)
     await host.start(nursery)
     host.vips.component.channel_handlers[CHANNEL](
-        [ChannelChange(OWNER, VIP.packed, encode_claim(Claim(term=1, is_owner=True)))]
+        [ChannelChange(OWNER, VIP.packed, encode_claim(VipClaim(term=1, is_owner=True)))]
     )
     host.reach(OWNER, FORMER)
     host.dnat.set_pools("test", POOLS)
@@ -87,11 +87,11 @@ async def test_existing_tables_stay_until_every_source_has_reported(
 ) -> None:
     host = Host(monkeypatch)
     host.kernel.actual = TableSchema()
-    host.dnat.expect_pool_source("services")
+    host.dnat.add_pending_pool_source("services")
     await host.start(nursery)
     host.dnat.set_pools("kubernetes", {})
     assert await host.transactions() == []
-    host.dnat.set_pool_source_ready("services")
+    host.dnat.mark_pool_source_ready("services")
     assert "delete table inet weave_outside\n" in "".join(await host.transactions())
 
 
@@ -135,7 +135,7 @@ async def test_conntrack_is_scanned_only_after_the_last_dnat_rule_is_gone(
             await trio.sleep(0.1)
             events.append("table deleted")
 
-    def scan(snapshot: PoolSnapshot) -> None:
+    def scan(snapshot: BackendPoolSnapshot) -> None:
         if VIP in snapshot.removed_vips:
             events.append("scanned")
 

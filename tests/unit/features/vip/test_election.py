@@ -7,8 +7,8 @@ import pytest
 
 from weave.api.vip import OwnerPolicy
 from weave.features.vip.election import (
-    Claim,
     ElectionAction,
+    VipClaim,
     VipRequest,
     claimant_of,
     decide_action,
@@ -19,7 +19,7 @@ from weave.features.vip.election import (
 )
 from weave.features.vip.gossip import (
     CLAIMS,
-    HostEntry,
+    VipHostEntry,
     decode_claim,
     decode_host,
     decode_vip,
@@ -33,7 +33,7 @@ from weave.wire import WireError, pack, unpack
 
 ADDRESS = ip_address("192.168.1.50")
 HOSTS = frozenset(PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 6))
-READY = Claim()
+READY = VipClaim()
 CONFLICT = Reason(ReasonCode.ADDRESS_CONFLICT, ("02:00:00:00:00:09",))
 
 
@@ -53,7 +53,7 @@ def test_addresses_are_spread_over_the_hosts():
 
 def test_an_owner_is_not_preempted():
     best, *_, worst = rank_candidates(ADDRESS, ready(), HOSTS)
-    claims = ready() | {worst: Claim(1, is_owner=True)}
+    claims = ready() | {worst: VipClaim(1, is_owner=True)}
     assert decide_action(ADDRESS, worst, claims, HOSTS) is ElectionAction.KEEP
     assert decide_action(ADDRESS, best, claims, HOSTS) is ElectionAction.MONITOR
     assert [peer for peer in HOSTS if decide_action(ADDRESS, peer, claims, HOSTS) is ElectionAction.MONITOR] == [best]
@@ -61,16 +61,16 @@ def test_an_owner_is_not_preempted():
 
 def test_an_ineligible_owner_releases_the_vip_to_the_standby():
     owner = rank_candidates(ADDRESS, ready(), HOSTS)[0]
-    claims = ready() | {owner: Claim(1, is_owner=True, ineligibility=DRAINED)}
+    claims = ready() | {owner: VipClaim(1, is_owner=True, ineligibility=DRAINED)}
     assert decide_action(ADDRESS, owner, claims, HOSTS) is ElectionAction.RELEASE
-    claims[owner] = Claim(ineligibility=DRAINED)
+    claims[owner] = VipClaim(ineligibility=DRAINED)
     assert [decide_action(ADDRESS, peer, claims, HOSTS) for peer in HOSTS].count(ElectionAction.ACQUIRE) == 1
 
 
 def test_host_that_returns_with_an_old_claim_gives_it_up():
     old, new = rank_candidates(ADDRESS, ready(), HOSTS)[:2]
-    claims = ready() | {old: Claim(1, is_owner=True)}
-    claims[new] = Claim(next_term(claims), is_owner=True)
+    claims = ready() | {old: VipClaim(1, is_owner=True)}
+    claims[new] = VipClaim(next_term(claims), is_owner=True)
     assert owner_of(ADDRESS, claims) == new
     assert decide_action(ADDRESS, old, claims, HOSTS) is ElectionAction.RELEASE
     assert decide_action(ADDRESS, new, claims, HOSTS) is ElectionAction.KEEP
@@ -78,10 +78,10 @@ def test_host_that_returns_with_an_old_claim_gives_it_up():
 
 def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
     owner, other, *_ = rank_candidates(ADDRESS, ready(), HOSTS)
-    claims = ready() | {owner: Claim(1, is_owner=True)}
+    claims = ready() | {owner: VipClaim(1, is_owner=True)}
     assert decide_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.RELEASE
     assert decide_action(ADDRESS, other, claims, HOSTS, frozenset({other})) is ElectionAction.MONITOR
-    claims[other] = Claim(ineligibility=NO_INTERFACE)
+    claims[other] = VipClaim(ineligibility=NO_INTERFACE)
     assert decide_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.KEEP
 
 
@@ -89,7 +89,7 @@ def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
 def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
     rng = Random(seed)
     claims = {
-        peer: Claim(term := rng.randrange(4), bool(term) and rng.random() < 0.8, rng.choice([None, None, DRAINED]))
+        peer: VipClaim(term := rng.randrange(4), bool(term) and rng.random() < 0.8, rng.choice([None, None, DRAINED]))
         for peer in HOSTS
     }
     preferred = frozenset(rng.sample(sorted(HOSTS), rng.randrange(3)))
@@ -103,7 +103,7 @@ def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
 
 
 @pytest.mark.parametrize(
-    "claim", [READY, Claim(7, is_owner=True, has_default_route=True), Claim(ineligibility=CONFLICT)]
+    "claim", [READY, VipClaim(7, is_owner=True, has_default_route=True), VipClaim(ineligibility=CONFLICT)]
 )
 @pytest.mark.parametrize("address", [ADDRESS, ip_address("fd00::50")])
 def test_claims_are_read_as_they_were_written(address, claim):
@@ -134,7 +134,7 @@ def test_malformed_claims_are_refused(key, value):
 )
 def test_older_routers_get_and_send_the_texts_that_they_compare_whatever_the_messages_say(reason, text, monkeypatch):
     monkeypatch.setitem(TEMPLATES, reason.code, "nonsense")
-    assert unpack(encode_claim(Claim(ineligibility=reason)))["p"] == text
+    assert unpack(encode_claim(VipClaim(ineligibility=reason)))["p"] == text
     assert decode_claim(pack({"t": 0, "h": False, "p": text})).ineligibility == reason
 
 
@@ -144,14 +144,14 @@ def test_a_reason_without_a_usable_code_keeps_its_text(fields):
 
 
 def test_an_unprintable_error_is_escaped():
-    claim = Claim(ineligibility=Reason(ReasonCode.OTHER, ("two\nlines",)))
+    claim = VipClaim(ineligibility=Reason(ReasonCode.OTHER, ("two\nlines",)))
     assert decode_claim(encode_claim(claim)).ineligibility.message == repr("two\nlines")
 
 
 def test_a_host_entry_survives_the_wire_and_older_routers_are_not_drained():
-    entry = HostEntry(frozenset({"02:00:00:00:00:09"}), is_drained=True)
+    entry = VipHostEntry(frozenset({"02:00:00:00:00:09"}), is_drained=True)
     assert decode_host(encode_host(entry)) == entry
-    assert decode_host(pack({"m": []})) == HostEntry(frozenset(), is_drained=False)
+    assert decode_host(pack({"m": []})) == VipHostEntry(frozenset(), is_drained=False)
 
 
 def test_the_requests_for_a_shared_vip_are_united():
@@ -167,7 +167,7 @@ def test_the_requests_for_a_shared_vip_are_united():
 
 def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
     one, other = sorted(HOSTS)[:2]
-    claims = {one: Claim(ineligibility=BY_BGP), other: Claim(ineligibility=NO_INTERFACE)}
+    claims = {one: VipClaim(ineligibility=BY_BGP), other: VipClaim(ineligibility=NO_INTERFACE)}
     report = vip_report(ADDRESS, [], claims, frozenset({one, other}), frozenset(), {})
     assert [(host["State"], host["Reason"]) for host in report["Hosts"]] == [
         ("by BGP", ""),

@@ -5,13 +5,13 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 
-from weave.features.vip.election import Claim, VipRequest
+from weave.features.vip.election import VipClaim, VipRequest
 from weave.features.vip.eligibility import (
-    HostState,
+    HostEligibilityState,
     LanSnapshot,
     Nic,
     default_route_ineligibility,
-    forwarding_ineligibility,
+    forwarding_ineligibility_reason,
 )
 from weave.features.vip.gossip import MAX_REASON_CHARACTERS
 from weave.features.vip.reasons import DRAINED, NO_INTERFACE, Reason, ReasonCode
@@ -19,7 +19,9 @@ from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
 VIP, VIP6 = ip_address("192.168.1.50"), ip_address("fd00:1::50")
 DEFAULTS = (ip_network("10.32.0.0/16"), ip_network("fd00:32::/64"))
-HOST = HostState(frozenset(DEFAULTS), frozenset({4, 6}), frozenset({4, 6}), is_drained=False, table_errors={})
+HOST = HostEligibilityState(
+    frozenset(DEFAULTS), frozenset({4, 6}), frozenset({4, 6}), is_drained=False, nft_table_errors={}
+)
 NAMES = ("weave", "eth0", "wlan0", "kube-ipvs0", "down0", "veth0")
 ETH0 = Nic(2, "eth0", "02:00:00:00:00:02", ip_address("192.168.1.2"))
 
@@ -107,14 +109,14 @@ def test_a_host_knows_the_macs_of_all_its_interfaces_except_bridge_ports():
     ],
 )
 def test_an_eligible_host_forwards_to_the_subnet_of_the_service(vip, host, subnets, expected):
-    reason = forwarding_ineligibility(vip, VipRequest("", backend_subnets=frozenset(subnets)), host, DEFAULTS)
+    reason = forwarding_ineligibility_reason(vip, VipRequest("", backend_subnets=frozenset(subnets)), host, DEFAULTS)
     message = "" if reason is None else reason.message
     assert (expected in message, bool(message)) == (True, bool(expected))
     assert len(message) <= MAX_REASON_CHARACTERS
 
 
 def test_an_ipv6_vip_needs_an_ipv6_container_subnet():
-    assert "no IPv6 subnet" in forwarding_ineligibility(VIP6, VipRequest(""), HOST, DEFAULTS[:1]).message
+    assert "no IPv6 subnet" in forwarding_ineligibility_reason(VIP6, VipRequest(""), HOST, DEFAULTS[:1]).message
 
 
 @pytest.mark.parametrize(("gateway", "is_on_link"), [(None, True), (ip_address("fe80::1"), False)])
@@ -126,10 +128,10 @@ def test_with_stateful_dhcpv6_an_on_link_route_gives_the_subnet(gateway, is_on_l
 @pytest.mark.parametrize(
     ("default_routes", "other", "is_eligible"),
     [
-        ({4}, Claim(has_default_route=True), True),
-        ({6}, Claim(has_default_route=True), False),
-        ((), Claim(), True),
-        ((), Claim(ineligibility=DRAINED, has_default_route=True), True),
+        ({4}, VipClaim(has_default_route=True), True),
+        ({6}, VipClaim(has_default_route=True), False),
+        ((), VipClaim(), True),
+        ((), VipClaim(ineligibility=DRAINED, has_default_route=True), True),
     ],
 )
 def test_a_host_without_a_default_route_yields_to_an_eligible_host_with_one(default_routes, other, is_eligible):

@@ -57,7 +57,7 @@ class Host:
             return [entry for entry in self.entries.values() if entry.address in argument]
         if function is conntrack.filter_locally_masqueraded:
             return [entry for entry in argument if entry.source == HOST]
-        if function is conntrack.refresh_established:
+        if function is conntrack.refresh_established_timeouts:
             return [entry.client_port in self.entries for entry in argument]
         if function is conntrack.delete_closed_entries:
             self.entries = {port: entry for port, entry in self.entries.items() if entry.original_tuple in rest[1]}
@@ -82,7 +82,7 @@ async def hosts(nursery: trio.Nursery) -> list[Host]:
 async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host], autojump_clock: MockClock) -> None:
     owner, successor, other = hosts
     owner.open(*range(1, 2 * ENTRIES_PER_REQUEST))
-    await owner.handover.send_entries({VIP: {H2}})
+    await owner.handover.send_conntrack_entries({VIP: {H2}})
     assert (successor.entries.keys(), successor.incoming) == (owner.entries.keys(), [VIP])
     owner.open(50000)
     await owner.handover.send_new_entries({VIP: {H2}})
@@ -96,7 +96,7 @@ async def test_an_older_router_gets_no_entries_and_causes_no_delay(
     owner.open(1)
     successor.features = {}
     start = trio.current_time()
-    await owner.handover.send_entries({VIP: {H2}})
+    await owner.handover.send_conntrack_entries({VIP: {H2}})
     assert (trio.current_time(), successor.entries) == (start, {})
 
 
@@ -108,7 +108,7 @@ async def test_a_failed_handover_is_logged_and_ends_in_time(
     owner.open(1)
     successor.is_full = successor.is_responsive = is_full
     start = trio.current_time()
-    await owner.handover.send_entries({VIP: {H2}})
+    await owner.handover.send_conntrack_entries({VIP: {H2}})
     assert trio.current_time() - start == pytest.approx(delay_s)
     assert "incomplete handover" in caplog.text
 
@@ -118,7 +118,7 @@ async def test_before_an_ecmp_change_every_remaining_host_gets_all_connections(
 ) -> None:
     for port, host in enumerate(hosts, 1):
         host.open(port)
-    await hosts[0].handover.exchange_entries([VIP], {H1, H2, H3}, {H2, H3}, is_first=True)
+    await hosts[0].handover.exchange_conntrack_entries([VIP], {H1, H2, H3}, {H2, H3}, is_first=True)
     assert [sorted(host.entries) for host in hosts] == [[1], [1, 2, 3], [1, 2, 3]]
 
 
@@ -128,7 +128,7 @@ async def test_a_masqueraded_connection_depends_on_the_old_host_until_the_new_ho
     owner, successor, _ = hosts
     owner.open(1)
     owner.entries[2] = connection(2)._replace(source=HOST)
-    await owner.handover.send_entries({VIP: {H2}})
+    await owner.handover.send_conntrack_entries({VIP: {H2}})
     assert await owner.handover.count_transit_connections() == {VIP: 1}
     del successor.entries[2]
     assert await owner.handover.count_transit_connections() == {}
@@ -141,8 +141,8 @@ async def test_a_vip_that_returns_ends_the_connections_that_its_owner_lacks_unle
     first, interim, _ = hosts
     first.entries = {port: connection(port)._replace(source=HOST) for port in (1, 2)}
     if is_planned:
-        await first.handover.send_entries({VIP: {H2}})
+        await first.handover.send_conntrack_entries({VIP: {H2}})
     first.handover.owner_changed(VIP, H2)
     interim.entries = {1: first.entries[1]}
-    await interim.handover.send_entries({VIP: {H1}})
+    await interim.handover.send_conntrack_entries({VIP: {H1}})
     assert sorted(first.entries) == remaining

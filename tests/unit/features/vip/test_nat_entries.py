@@ -13,7 +13,7 @@ from weave.features.vip.nat_entries import (
     needs_handover,
     needs_local_snat,
     recency_score,
-    supersedes,
+    supersedes_local_entry,
     tcp_lookup_keys,
     vip_of,
 )
@@ -74,8 +74,8 @@ def test_a_copy_supersedes_a_fresher_entry_of_bridged_frames_that_would_shadow_i
     client, server, egress_ip = map(ip_address, ("10.32.0.2", "192.0.2.80", "192.168.1.60"))
     copy = NatEntry(17, client, 1, server, 2, server, 2, egress_ip, 1, has_seen_reply=True, timeout_s=10)
     bridged = NatEntry(17, server, 2, client, 1, client, 1, server, 2, has_seen_reply=True, zone=1, timeout_s=20)
-    assert supersedes(copy, bridged)
-    assert not supersedes(copy, copy._replace(timeout_s=20))
+    assert supersedes_local_entry(copy, bridged)
+    assert not supersedes_local_entry(copy, copy._replace(timeout_s=20))
 
 
 def test_only_masqueraded_udp_flows_get_the_source_of_their_new_host() -> None:

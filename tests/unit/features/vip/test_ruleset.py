@@ -2,20 +2,20 @@
 
 from ipaddress import ip_address, ip_network
 
-from weave.features.balancing.pools import Frontend, Target
+from weave.features.balancing.pools import BackendAddress, Frontend
 from weave.features.vip.relay import find_relays, relay_tables
-from weave.features.vip.ruleset import ReturnPath, return_path_tables
+from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
 
 MAC = "02:00:00:00:00:01"
 RANGES = (ip_network("10.32.0.0/12"), ip_network("fd00:32::/64"))
 VIP, OTHER_VIP = ip_address("192.0.2.1"), ip_address("192.0.2.2")
-WEB1, WEB2 = Target(ip_address("10.32.0.1"), 8080), Target(ip_address("10.40.0.1"), 8080)
+WEB1, WEB2 = BackendAddress(ip_address("10.32.0.1"), 8080), BackendAddress(ip_address("10.40.0.1"), 8080)
 MEMBERS = {Frontend(VIP, "tcp", 80): [WEB1, WEB2], Frontend(OTHER_VIP, "tcp", 80): [WEB2]}
 
 
 def test_the_next_hop_of_a_connection_is_not_replaced_for_each_packet():
     """The kernel keeps each deleted element for a second, so thousands of them would slow down and break a transfer."""
-    _, redirect = return_path_tables(ReturnPath({}, (), RANGES, "weave", MAC))
+    _, redirect = return_path_tables(ReturnPathConfig({}, (), RANGES, "weave", MAC))
     chains = {chain.name: chain.rules for chain in redirect.chains}
     for version in (network.version for network in RANGES):
         assert not any("delete @next_hops" in rule for rule in chains[f"request{version}"])
@@ -24,7 +24,7 @@ def test_the_next_hop_of_a_connection_is_not_replaced_for_each_packet():
 
 
 def test_nat_is_reversed_only_for_a_backend_with_one_frontend():
-    snat, _ = return_path_tables(ReturnPath(MEMBERS, (), RANGES, "weave", MAC))
+    snat, _ = return_path_tables(ReturnPathConfig(MEMBERS, (), RANGES, "weave", MAC))
     assert {item.name: item.elements for item in snat.sets}["reverse_vips4"] == {"10.32.0.1 . tcp . 8080 : 192.0.2.1"}
 
 

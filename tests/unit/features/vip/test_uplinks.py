@@ -3,7 +3,7 @@
 import pytest
 
 from weave.addresses import parse_address, parse_interface, parse_network
-from weave.features.vip.uplinks import FIRST_TABLE, Uplink, find_uplinks, uplink_table
+from weave.features.vip.uplinks import FIRST_TABLE, Uplink, find_uplinks, uplink_fwmark_table
 from weave.netlink.replies import Address, KernelRoute
 
 MAIN = 254
@@ -31,8 +31,8 @@ def test_a_bgp_peer_on_a_second_nic_is_its_gateway() -> None:
 
 
 def test_replies_are_marked_only_if_the_gateway_is_known() -> None:
-    assert "ct direction reply" not in uplink_table(uplinks(), [VIP]).structure_text
-    assert "ct direction reply" in uplink_table(uplinks(peers=(ROUTER,)), [VIP]).structure_text
+    assert "ct direction reply" not in uplink_fwmark_table(uplinks(), [VIP]).structure_text
+    assert "ct direction reply" in uplink_fwmark_table(uplinks(peers=(ROUTER,)), [VIP]).structure_text
 
 
 def test_an_address_from_dhcpv6_has_the_subnet_of_its_on_link_route() -> None:

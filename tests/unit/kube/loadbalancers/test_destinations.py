@@ -5,7 +5,7 @@ from tests.unit.kube.loadbalancers.services import service
 from weave.address_ranges import parse_ranges
 from weave.kube.informer import Informer
 from weave.kube.limits import ROUTER_MESSAGE_BYTES
-from weave.kube.loadbalancers.destinations import MAX_BACKENDS, service_document, service_documents
+from weave.kube.loadbalancers.destinations import MAX_BACKENDS, load_balancer_service_json, service_documents
 from weave.kube.loadbalancers.endpoints import read_slice
 from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.reflector import ObjectDeleted, Upsert
@@ -29,7 +29,7 @@ def a_slice(*endpoints, name="web-1", of="web", port=8080, port_name=""):
 
 def document_for(*slices, **fields):
     value = service("web", present=["192.168.1.50"], **fields)
-    return service_document("shop/web", value, [read_slice(each) for each in slices], OFFER, PODS)
+    return load_balancer_service_json("shop/web", value, [read_slice(each) for each in slices], OFFER, PODS)
 
 
 def test_connections_go_to_ready_pods_on_all_nodes():
@@ -71,7 +71,7 @@ def test_ports_are_found_by_name():
     value = service("web", present=["192.168.1.50"])
     value["spec"]["ports"] = ports
     slices = [read_slice(a_slice(endpoint("10.32.0.5"), port_name="admin"))]
-    http, admin = service_document("shop/web", value, slices, OFFER, PODS)["ports"]
+    http, admin = load_balancer_service_json("shop/web", value, slices, OFFER, PODS)["ports"]
     assert (http["backends"], [each["port"] for each in admin["backends"]]) == ([], [8080])
 
 
@@ -89,7 +89,7 @@ def test_services_without_an_ip_from_weave_have_no_document():
         service("web", present=["203.0.113.9"]),
         service("web", present=["192.168.1.50"], loadBalancerClass="example.com/other"),
     ):
-        assert service_document("shop/web", other, [], OFFER, PODS) is None
+        assert load_balancer_service_json("shop/web", other, [], OFFER, PODS) is None
 
 
 def test_document_of_a_large_service_is_bounded():
@@ -102,11 +102,11 @@ def test_document_of_a_large_service_is_bounded():
 async def test_slices_are_indexed_by_their_service():
     slices = Informer(read_slice, index=lambda each: each.service)
     await slices.apply([Upsert("shop/s", a_slice(endpoint("10.32.0.5")))])
-    assert len(slices.lookup("shop/web")) == 1
+    assert len(slices.lookup_by_index("shop/web")) == 1
     await slices.apply([Upsert("shop/s", a_slice(endpoint("10.32.0.5"), of="db"))])
-    assert (len(slices.lookup("shop/web")), len(slices.lookup("shop/db"))) == (0, 1)
+    assert (len(slices.lookup_by_index("shop/web")), len(slices.lookup_by_index("shop/db"))) == (0, 1)
     await slices.apply([ObjectDeleted("shop/s")])
-    assert slices.lookup("shop/db") == []
+    assert slices.lookup_by_index("shop/db") == []
 
 
 def test_node_is_where_the_oldest_kubernetes_names_it():

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.dns.cluster.test_zone import answer
 from weave.dns import rtypes
-from weave.dns.cluster.services import read_changes, read_service
+from weave.dns.cluster.services import parse_service_changes, read_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.labels import labels_of
 from weave.kube import limits
@@ -107,7 +107,7 @@ def sync(zone, desired, sent=None):
     for message in delta_messages(desired, sent or {}):
         octets = json.dumps(message).encode()
         assert len(octets) < 64 * 1024, "the router takes no more"
-        read = read_changes(octets)
+        read = parse_service_changes(octets)
         assert not read.rejected
         for key, (found, _) in read.changed.items():
             zone.put(key, found)

@@ -8,7 +8,7 @@ from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import JsonFields
 from weave.cni.selections import DEFAULT_NETWORK, NETWORKS
 from weave.kube.networks.controller import STATUS, network_status, pods_with_stale_status, status_patch
-from weave.kube.networks.plans import NetworkDefinitions, pod_document
+from weave.kube.networks.plans import NetworkDefinitions, desired_pod_interfaces_json
 
 MACVLAN = {"cniVersion": "1.0.0", "type": "macvlan", "master": "eth0"}
 LISTED = {"cniVersion": "1.0.0", "name": "san", "plugins": [MACVLAN, {"type": "tuning"}]}
@@ -46,7 +46,7 @@ def pod(networks=None, default=None, **more):
 
 def document(*args, shared=(), **more):
     files = {"filed": JsonFields({"name": "filed", "type": "ptp"})}
-    return pod_document(pod(*args, **more), NetworkDefinitions(OBJECTS, shared, NAMESPACES, files.get))
+    return desired_pod_interfaces_json(pod(*args, **more), NetworkDefinitions(OBJECTS, shared, NAMESPACES, files.get))
 
 
 def interfaces(*args, **more):

@@ -57,9 +57,9 @@ def test_lower_name_dials_at_once() -> None:
 def test_higher_name_waits_a_few_seconds() -> None:
     one = knowing(2, me=3)
     assert one.plan(0.0).addresses_to_dial == ()
-    assert DIAL_DELAY_LOW_S <= one.deadline() <= DIAL_DELAY_HIGH_S
-    assert "other end" in one.targets()[0].detail
-    assert one.plan(one.deadline()).addresses_to_dial == (address(2),)
+    assert DIAL_DELAY_LOW_S <= one.next_plan_at() <= DIAL_DELAY_HIGH_S
+    assert "other end" in one.targets()[0].state_reason
+    assert one.plan(one.next_plan_at()).addresses_to_dial == (address(2),)
 
 
 def test_higher_name_does_not_dial_an_already_connected_peer() -> None:
@@ -94,8 +94,8 @@ def test_all_addresses_are_tried_before_the_backoff() -> None:
     assert one.plan(1.0).addresses_to_dial == ("[::1]:2",)
     one.on_dial_failure("[::1]:2", ConnectionFailure("no route"), True, 2.0)
     assert one.plan(2.0).addresses_to_dial == ()
-    assert one.targets()[0].detail == "no route"
-    assert one.plan(one.deadline()).addresses_to_dial == ("10.0.0.2:1",)
+    assert one.targets()[0].state_reason == "no route"
+    assert one.plan(one.next_plan_at()).addresses_to_dial == ("10.0.0.2:1",)
 
 
 def test_address_where_another_peer_answers_is_not_dialled_for_it_again() -> None:
@@ -106,7 +106,7 @@ def test_address_where_another_peer_answers_is_not_dialled_for_it_again() -> Non
     assert one.plan(1.0).addresses_to_dial == ("10.0.0.2:2",)
     one.on_dial_failure("10.0.0.2:2", ConnectionFailure("refused"), True, 2.0)
     one.plan(2.0)
-    assert one.plan(one.deadline()).addresses_to_dial == ("10.0.0.2:2",)
+    assert one.plan(one.next_plan_at()).addresses_to_dial == ("10.0.0.2:2",)
 
 
 def test_our_own_address_is_not_dialled_twice() -> None:
@@ -137,7 +137,7 @@ def test_neighbour_that_left_the_mesh_is_dialled_for_a_day() -> None:
     one.on_disconnect(1, ConnectionFailure("no route"), 100.0)
     one.set_known_peers({}, 100.0)
     dials = 0
-    while (now := one.deadline()) < inf:
+    while (now := one.next_plan_at()) < inf:
         for target in one.plan(now).addresses_to_dial:
             dials += 1
             assert target == address(2)
@@ -152,7 +152,7 @@ def test_lost_neighbour_that_refuses_us_is_not_dialled_at_once_again() -> None:
     one.on_disconnect(1, ConnectionFailure("no route"), 100.0)
     one.set_known_peers({}, 100.0)
     dials, now = 0, 100.0
-    while (now := max(now, one.deadline())) < 400.0:
+    while (now := max(now, one.next_plan_at())) < 400.0:
         for target in one.plan(now).addresses_to_dial:
             dials += 1
             one.on_connect(dials + 1, name(2), target, True, target, now)
@@ -206,7 +206,7 @@ def test_peer_of_a_user_target_is_dialled_by_its_target_alone() -> None:
     one.plan(0.0)
     one.on_disconnect(1, ConnectionFailure("closed"), 100.0)
     one.plan(100.0)
-    assert one.plan(one.deadline()).addresses_to_dial == ("host2:6783",)
+    assert one.plan(one.next_plan_at()).addresses_to_dial == ("host2:6783",)
 
 
 def test_peer_is_found_at_other_addresses_when_its_user_target_is_dead() -> None:
@@ -217,7 +217,7 @@ def test_peer_is_found_at_other_addresses_when_its_user_target_is_dead() -> None
     one.set_known_peers(known(2), 0.0)
     one.on_disconnect(1, ConnectionFailure("closed"), 100.0)
     while now < 200.0:
-        now = max(now + 0.1, min(one.deadline(), 200.0))
+        now = max(now + 0.1, min(one.next_plan_at(), 200.0))
         for target in one.plan(now).addresses_to_dial:
             dialled.add(target)
             one.on_dial_failure(target, ConnectionFailure("no route"), True, now)
@@ -231,13 +231,13 @@ def test_lost_neighbour_is_redialled_after_a_short_backoff() -> None:
     one.plan(0.0)
     one.on_disconnect(1, ConnectionFailure("closed"), 100.0)
     assert one.plan(100.0).addresses_to_dial == ()
-    assert one.plan(one.deadline()).addresses_to_dial == (address(2),)
+    assert one.plan(one.next_plan_at()).addresses_to_dial == (address(2),)
 
 
 def test_connection_limit_stops_discovery_but_not_the_user() -> None:
     one = knowing(*MANY, conn_limit=3)
     assert len(one.plan(0.0).addresses_to_dial) == 3
-    assert one.deadline() == DIAL_LIMIT_S
+    assert one.next_plan_at() == DIAL_LIMIT_S
     one.add_targets(["host1"], 0.0)
     assert one.plan(0.0).addresses_to_dial == ("host1:6783",)
 
@@ -251,7 +251,7 @@ def test_next_peer_replaces_an_unreachable_neighbour() -> None:
         for target in one.plan(now).addresses_to_dial:
             dialled.add(target)
             one.on_dial_failure(target, ConnectionFailure("no route"), True, now)
-        now = max(now + 0.1, min(one.deadline(), 130.0))
+        now = max(now + 0.1, min(one.next_plan_at(), 130.0))
     assert address(lost) in dialled
     assert dialled - {address(lost)}
 
@@ -265,7 +265,7 @@ def test_neighbour_without_an_address_is_replaced_when_it_does_not_come() -> Non
         peer = int(each.split(":", maxsplit=1)[0].rsplit(".", maxsplit=1)[1])
         one.on_connect(peer, name(peer), each, True, each, 0.0)
     one.plan(0.0)
-    assert one.deadline() == NO_ADDRESS_TIMEOUT_S
+    assert one.next_plan_at() == NO_ADDRESS_TIMEOUT_S
     assert set(one.plan(NO_ADDRESS_TIMEOUT_S).addresses_to_dial) - first
 
 
@@ -274,7 +274,7 @@ def test_surplus_connection_is_closed_after_a_while() -> None:
     extra = next(each for each in MANY if each not in neighbours)
     one.on_connect(9, name(extra), address(extra), True, address(extra), 1.0)
     assert one.plan(1.0).connections_to_close == ()
-    assert one.deadline() == 1.0 + SURPLUS_AFTER_S
+    assert one.next_plan_at() == 1.0 + SURPLUS_AFTER_S
     assert one.plan(1.0 + SURPLUS_AFTER_S).connections_to_close == (9,)
 
 
@@ -283,7 +283,7 @@ def test_inbound_connection_is_never_closed_as_surplus() -> None:
     extra = next(each for each in MANY if each not in neighbours)
     one.on_connect(9, name(extra), address(extra), False, None, 1.0)
     assert one.plan(1.0) == DialPlan()
-    assert one.deadline() == inf
+    assert one.next_plan_at() == inf
 
 
 def test_connection_of_a_user_target_is_never_closed() -> None:
@@ -301,7 +301,7 @@ def test_surplus_connections_stay_while_a_neighbour_is_missing() -> None:
     one.on_connect(9, name(extra), address(extra), True, address(extra), 1.0)
     one.on_disconnect(neighbours[0], ConnectionFailure("closed"), 2.0)
     one.plan(2.0)
-    one.plan(one.deadline())
+    one.plan(one.next_plan_at())
     assert one.plan(50.0).connections_to_close == ()
     one.on_connect(neighbours[0], name(neighbours[0]), address(neighbours[0]), True, address(neighbours[0]), 51.0)
     assert one.plan(51.0).connections_to_close == (9,)
@@ -343,7 +343,7 @@ def test_a_restarting_peer_is_dialled_only_at_its_last_address(
     one.on_disconnect(7, ConnectionFailure("closed"), 100.0)
     dialled: list[str] = []
     while other not in dialled:
-        now = one.deadline()
+        now = one.next_plan_at()
         for target in one.plan(now).addresses_to_dial:
             dialled.append(target)
             one.on_dial_failure(target, reason, True, now)

@@ -75,7 +75,7 @@ class Driver:
 
     def check(self, discovery: bool) -> None:
         step = self.planner.plan(self.now)
-        assert self.planner.deadline() > self.now
+        assert self.planner.next_plan_at() > self.now
         assert len(step.addresses_to_dial) == len(set(step.addresses_to_dial)) <= PARALLEL
         assert discovery or set(step.addresses_to_dial) <= self.user
         assert len(set(step.addresses_to_dial) - self.user) <= max(0, LIMIT - len(self.live))

@@ -50,7 +50,7 @@ class World:
             for number in sorted(self.planners):
                 self.drive(number)
             self.gossip()
-            following = min((planner.deadline() for planner in self.planners.values()), default=end)
+            following = min((planner.next_plan_at() for planner in self.planners.values()), default=end)
             self.now = min(end, max(self.now + GOSSIP_S, min(following, self.events[0][0] if self.events else end)))
             while self.events and self.events[0][0] <= self.now:
                 _, _, dialler, target = heappop(self.events)
@@ -58,7 +58,7 @@ class World:
 
     def drive(self, number: int) -> None:
         step = self.planners[number].plan(self.now)
-        assert self.planners[number].deadline() > self.now
+        assert self.planners[number].next_plan_at() > self.now
         for target in step.addresses_to_dial:
             self.dials += 1
             heappush(self.events, (self.now + DIAL_S, self.dials, number, target))

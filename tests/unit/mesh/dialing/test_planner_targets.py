@@ -38,12 +38,12 @@ def state(of: DialPlanner) -> list[str]:
 def test_nothing_to_do_without_targets() -> None:
     idle = planner()
     assert idle.plan(0.0) == DialPlan()
-    assert idle.deadline() == inf
+    assert idle.next_plan_at() == inf
 
 
 def test_first_dial_is_at_once_and_only_once() -> None:
     one = with_target()
-    assert one.deadline() == 0.0
+    assert one.next_plan_at() == 0.0
     assert state(one) == ["waiting"]
     assert one.plan(0.0).addresses_to_dial == (KEY,)
     assert one.plan(0.1).addresses_to_dial == ()
@@ -78,12 +78,12 @@ def test_failure_is_shown_with_its_reason_and_retried() -> None:
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure("connection refused"), True, 1.0)
     (view,) = one.targets()
-    assert (view.state, view.detail) == ("failed", "connection refused")
+    assert (view.state, view.state_reason) == ("failed", "connection refused")
     assert view.next_retry is not None
     assert view.describe(1.0).startswith("connection refused; retry in ")
     assert one.plan(1.0).addresses_to_dial == ()
-    assert one.deadline() == view.next_retry
-    assert one.plan(one.deadline()).addresses_to_dial == (KEY,)
+    assert one.next_plan_at() == view.next_retry
+    assert one.plan(one.next_plan_at()).addresses_to_dial == (KEY,)
     assert state(one) == ["retrying"]
 
 
@@ -92,7 +92,7 @@ def test_permanent_failure_is_not_retried_until_connect() -> None:
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure("this is ourselves"), False, 1.0)
     assert one.plan(1e6) == DialPlan()
-    assert one.deadline() == inf
+    assert one.next_plan_at() == inf
     assert one.targets()[0].next_retry is None
     assert "not retried" in one.targets()[0].describe(1.0)
     one.add_targets([HOST], 1e6)
@@ -114,7 +114,7 @@ def test_connected_target_is_left_alone() -> None:
     assert state(one) == ["connected"]
     assert one.targets()[0].peer == name(2)
     assert one.plan(1.0) == DialPlan()
-    assert one.deadline() == inf
+    assert one.next_plan_at() == inf
 
 
 def test_target_of_a_peer_that_connects_to_us_is_not_dialled_again() -> None:
@@ -147,9 +147,9 @@ def test_lost_connection_is_dialled_again_soon() -> None:
     one.plan(0.0)
     one.on_connect(1, name(2), KEY, True, KEY, 1.0)
     one.on_disconnect(1, ConnectionFailure("heartbeats missing"), 100.0)
-    assert one.targets()[0].detail == "heartbeats missing"
+    assert one.targets()[0].state_reason == "heartbeats missing"
     one.plan(100.0)
-    assert 100.5 <= one.deadline() <= 101.5
+    assert 100.5 <= one.next_plan_at() <= 101.5
 
 
 def test_second_connection_to_the_same_peer_may_go() -> None:
@@ -169,8 +169,8 @@ def test_short_connections_do_not_reset_the_backoff() -> None:
         one.on_connect(conn, name(2), KEY, True, KEY, now)
         one.on_disconnect(conn, ConnectionFailure("closed at once"), now + 1.0)
         one.plan(now + 1.0)
-        delays.append(one.deadline() - now - 1.0)
-        now = one.deadline()
+        delays.append(one.next_plan_at() - now - 1.0)
+        now = one.next_plan_at()
     assert max(delays) > 15.0
 
 
@@ -204,17 +204,17 @@ def test_forget_keeps_the_connection() -> None:
 def test_dial_without_an_answer_fails_in_the_end() -> None:
     one = with_target()
     one.plan(0.0)
-    assert one.deadline() == DIAL_LIMIT_S
+    assert one.next_plan_at() == DIAL_LIMIT_S
     one.plan(DIAL_LIMIT_S)
-    assert one.targets()[0].detail == "no answer to the dial"
-    assert one.plan(one.deadline()).addresses_to_dial == (KEY,)
+    assert one.targets()[0].state_reason == "no answer to the dial"
+    assert one.plan(one.next_plan_at()).addresses_to_dial == (KEY,)
 
 
 def test_dials_in_parallel_are_bounded_and_all_get_their_turn() -> None:
     many = planner(parallel_dials=2)
     many.add_targets(["a", "b", "c"], 0.0)
     assert many.plan(0.0).addresses_to_dial == ("a:6783", "b:6783")
-    assert many.deadline() == DIAL_LIMIT_S
+    assert many.next_plan_at() == DIAL_LIMIT_S
     many.on_dial_failure("a:6783", ConnectionFailure("refused"), True, 1.0)
     assert many.plan(1.0).addresses_to_dial == ("c:6783",)
 
@@ -239,7 +239,7 @@ def test_reason_is_kept_short() -> None:
     one = with_target()
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure("x" * 10_000), True, 0.0)
-    assert len(one.targets()[0].detail) <= 400
+    assert len(one.targets()[0].state_reason) <= 400
 
 
 def test_no_handshake_refusal_is_truncated() -> None:
@@ -248,7 +248,7 @@ def test_no_handshake_refusal_is_truncated() -> None:
     one = with_target()
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure(text), True, 0.0)
-    assert one.targets()[0].detail == text
+    assert one.targets()[0].state_reason == text
 
 
 @pytest.mark.slow
@@ -262,7 +262,7 @@ def test_target_is_dialled_again_within_the_longest_backoff(fates: list[tuple[st
     one.add_targets([HOST], now)
     for conn, (fate, duration) in enumerate(fates):
         assert one.plan(now).addresses_to_dial == (KEY,)
-        assert one.deadline() > now
+        assert one.next_plan_at() > now
         now += duration if fate != "silent" else DIAL_LIMIT_S
         if fate == "refuse":
             one.on_dial_failure(KEY, ConnectionFailure("refused"), True, now)
@@ -271,14 +271,14 @@ def test_target_is_dialled_again_within_the_longest_backoff(fates: list[tuple[st
             now += 61.0 if fate == "live" else 1.0
             one.on_disconnect(conn, ConnectionFailure("gone"), now)
         one.plan(now)
-        assert one.deadline() <= now + LONGEST_RETRY_S
-        now = max(now, one.deadline())
+        assert one.next_plan_at() <= now + LONGEST_RETRY_S
+        now = max(now, one.next_plan_at())
 
 
 def test_inbound_dial_postpones_the_outbound_dial() -> None:
     one = with_target(HOST, "10.0.0.3")
     one.on_inbound_dial(HOST, 0.0)
     assert one.plan(0.0).addresses_to_dial == ("10.0.0.3:6783",)
-    assert one.deadline() == YIELD_S
+    assert one.next_plan_at() == YIELD_S
     one.on_inbound_dial(HOST, YIELD_S)  # again, in vain
     assert one.plan(YIELD_S).addresses_to_dial == (KEY,)

@@ -10,11 +10,11 @@ from ipaddress import ip_address
 from random import Random
 
 from weave.names import PeerName
-from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, tunnel_support_of
+from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, build_tunnel_support
 from weave.net.crypt.core import AdoptedTunnels, EncryptedTunnelCore
 from weave.net.crypt.effects import (
     Effect,
-    InstallAssociation,
+    InstallIpsecSa,
     ReconcileKernel,
     RemoveAssociation,
     SendKeyMessage,
@@ -23,9 +23,9 @@ from weave.net.crypt.effects import (
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import AddressPair
 from weave.net.crypt.keys import inner_address, wireguard_keys
-from weave.net.crypt.peer import LocalHost, TunnelPeer
+from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.wireguard.plan import DesiredWireGuardPeer
-from weave.netlink.xfrm import Association
+from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.keys import KeyPair
 
 A, B = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
@@ -46,7 +46,7 @@ class Node:
     """A host: its core, and a fake kernel that applied the core's effects."""
 
     core: EncryptedTunnelCore
-    associations: dict[tuple[object, int], Association] = field(default_factory=dict)
+    associations: dict[tuple[object, int], SecurityAssociation] = field(default_factory=dict)
     esp_in_use: dict[AddressPair, int] = field(default_factory=dict)
     wireguard: dict[bytes, DesiredWireGuardPeer] = field(default_factory=dict)
     largest: int = 1500
@@ -77,14 +77,14 @@ class Hosts:
         return B if name == A else A
 
     def claim(self, name: PeerName) -> TunnelSupport:
-        return tunnel_support_of(self.abilities[name], wireguard_keys(STATIC[name].private).public, 6785, 6786)
+        return build_tunnel_support(self.abilities[name], wireguard_keys(STATIC[name].private).public, 6785, 6786)
 
     def start(self, name: PeerName, *, reboot: bool = True) -> None:
         """Start a host's router; without `reboot` it finds its kernel as it was."""
         self.lives[name] += 1
         kept = None if reboot else self.nodes[name]
         found = AdoptedTunnels() if kept is None else AdoptedTunnels(frozenset(kept.wireguard), dict(kept.esp_in_use))
-        host = LocalHost(
+        host = LocalTunnelConfig(
             LocalIdentity(name, STATIC[name], self.lives[name], (PASSWORD,)),
             self.abilities[name],
             self.claim(name),
@@ -121,7 +121,7 @@ class Hosts:
                 case SendKeyMessage(peer, payload):
                     if not self.mesh_cut:
                         self._post(peer, payload)
-                case InstallAssociation(_, association):
+                case InstallIpsecSa(_, association):
                     node.associations[association.destination, association.spi] = association
                 case RemoveAssociation(association):
                     node.associations.pop((association.destination, association.spi), None)
@@ -158,7 +158,7 @@ class Hosts:
     def run(self, seconds: float) -> None:
         until = self.now + seconds
         while True:
-            times = [node.core.deadline() for name, node in self.nodes.items() if name not in self.away]
+            times = [node.core.next_tick_at() for name, node in self.nodes.items() if name not in self.away]
             times += [item[0] for item in self._events[:1]]
             self.now = max(self.now, min(times))
             if self.now > until:

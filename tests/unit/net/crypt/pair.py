@@ -11,17 +11,17 @@ from random import Random
 
 from weave.names import PeerName
 from weave.net.crypt.key_effects import (
-    AddAssociation,
-    DropAssociation,
+    ActivateOutboundSa,
+    AddIpsecSa,
     Effect,
     KeysAgreed,
     LocalIdentity,
-    SendMessage,
-    UseAssociation,
+    RemoveIpsecSa,
+    SendKeyExchangeMessage,
 )
 from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import AddressPair
-from weave.netlink.xfrm import Association
+from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.keys import KeyPair
 
 LOW, HIGH = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
@@ -42,21 +42,21 @@ def addresses_of(name: PeerName) -> AddressPair:
 class Kernel:
     """Associations by destination and SPI, and which of them is sent by."""
 
-    associations: dict[tuple[object, int], Association] = field(default_factory=dict)
+    associations: dict[tuple[object, int], SecurityAssociation] = field(default_factory=dict)
     spi: int = 0
-    installed: list[Association] = field(default_factory=list)
+    installed: list[SecurityAssociation] = field(default_factory=list)
 
     def apply(self, effect: Effect) -> None:
         match effect:
-            case AddAssociation(association):
+            case AddIpsecSa(association):
                 key = association.destination, association.spi
                 assert key not in self.associations, "EEXIST"
                 assert association.key not in {old.key for old in self.installed}, "a key is given to the kernel twice"
                 self.associations[key] = association
                 self.installed.append(association)
-            case DropAssociation(association):
+            case RemoveIpsecSa(association):
                 self.associations.pop((association.destination, association.spi), None)
-            case UseAssociation(_, spi):
+            case ActivateOutboundSa(_, spi):
                 self.spi = spi
 
 
@@ -104,12 +104,12 @@ class Pair:
 
     def want(self, *names: PeerName) -> None:
         for name in names:
-            self.perform(name, self.ends[name].set_address_pair(addresses_of(name), self.now))
+            self.perform(name, self.ends[name].set_underlay_ips(addresses_of(name), self.now))
 
     def perform(self, name: PeerName, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
-                case SendMessage(payload):
+                case SendKeyExchangeMessage(payload):
                     self.sent.append((name, payload))
                     self._post(other(name), payload)
                 case KeysAgreed(epoch):

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.unit.net.crypt.pair import HIGH, LOW, OTHER_PASSWORD, PASSWORD, STATIC, Pair, addresses_of
 from weave.net.crypt import key_messages as wire
 from weave.net.crypt import limits
-from weave.net.crypt.key_effects import LocalIdentity, SendMessage
+from weave.net.crypt.key_effects import LocalIdentity, SendKeyExchangeMessage
 from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import AddressPair
 
@@ -38,7 +38,7 @@ def test_invalid_static_key_is_reported_and_retried() -> None:
     rng = Random(1)
     party = LocalIdentity(LOW, STATIC[LOW], 1, (PASSWORD,))
     key_exchange = KeyExchange(party, HIGH, bytes(32), rng=rng, entropy=rng.randbytes, now=0.0)
-    assert key_exchange.set_address_pair(addresses_of(LOW), 1.0) == []
+    assert key_exchange.set_underlay_ips(addresses_of(LOW), 1.0) == []
     assert "low order" in key_exchange.failure
     assert key_exchange.deadline() > 1.0
 
@@ -111,9 +111,13 @@ def test_reply_to_a_stale_offer_agrees_no_keys_and_is_bound_to_that_offer() -> N
     pair.start(LOW, lives_lost=1)
     latest = pair.ends[LOW]._latest_sent
     pair.ends[LOW]._latest_sent = (latest[0], -1)
-    offer = next(effect.payload for effect in pair.ends[LOW].tick(pair.now) if isinstance(effect, SendMessage))
+    offer = next(
+        effect.payload for effect in pair.ends[LOW].tick(pair.now) if isinstance(effect, SendKeyExchangeMessage)
+    )
     reported = [
-        effect.payload for effect in pair.ends[HIGH].handle_message(offer, pair.now) if isinstance(effect, SendMessage)
+        effect.payload
+        for effect in pair.ends[HIGH].handle_message(offer, pair.now)
+        if isinstance(effect, SendKeyExchangeMessage)
     ]
     assert [payload[0] for payload in reported] == [wire.STALE]
     before = pair.ends[LOW].refused
@@ -203,14 +207,14 @@ def test_a_password_is_changed_without_an_outage() -> None:
     pair.want(LOW, HIGH)
     pair.run(1.0)
     epochs = [pair.ends[name].current for name in (LOW, HIGH)]
-    assert [epoch and epoch.password_key for epoch in epochs] == [OTHER_PASSWORD, OTHER_PASSWORD]
+    assert [epoch and epoch.password_derived_key for epoch in epochs] == [OTHER_PASSWORD, OTHER_PASSWORD]
 
 
 def test_nat_prevents_associations_and_is_reported() -> None:
     pair = Pair(1)
-    pair.perform(LOW, pair.ends[LOW].set_address_pair(addresses_of(LOW), 0.0))
+    pair.perform(LOW, pair.ends[LOW].set_underlay_ips(addresses_of(LOW), 0.0))
     natted = AddressPair(addresses_of(HIGH).own, addresses_of(LOW).own + 7)
-    pair.perform(HIGH, pair.ends[HIGH].set_address_pair(natted, 0.0))
+    pair.perform(HIGH, pair.ends[HIGH].set_underlay_ips(natted, 0.0))
     pair.run(MINUTE_S)
     assert not pair.kernels[LOW].installed
     assert "NAT" in (pair.ends[LOW].current or pair.ends[HIGH].current).no_esp_reason  # type: ignore[union-attr]
@@ -238,7 +242,7 @@ def test_an_end_that_starts_to_want_ipsec_gets_it_when_the_other_does() -> None:
 def test_ipsec_given_up_leaves_nothing_and_later_comes_with_other_keys() -> None:
     pair = agreed()
     for name in (LOW, HIGH):
-        pair.perform(name, pair.ends[name].set_address_pair(None, pair.now))
+        pair.perform(name, pair.ends[name].set_underlay_ips(None, pair.now))
     assert {len(kernel.associations) for kernel in pair.kernels.values()} == {0}
     pair.want(LOW, HIGH)
     pair.run(5.0)

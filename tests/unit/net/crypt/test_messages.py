@@ -14,13 +14,13 @@ from weave.net.crypt.candidates import (
     KernelCapabilities,
     KernelTunnel,
     TunnelSupport,
+    build_tunnel_support,
     common_tunnels,
     features_of,
     read_features,
-    tunnel_support_of,
     unsupported_reason,
 )
-from weave.net.crypt.key_messages import AddressPair, ExchangeParameters
+from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
 from weave.net.crypt.probe_messages import TunnelProbe
 from weave.wire import Plain, WireError, pack, unpack
 
@@ -76,7 +76,7 @@ def test_claim_round_trips(claim: TunnelSupport) -> None:
 
 
 def test_a_kernel_without_any_of_it_claims_nothing() -> None:
-    assert features_of(tunnel_support_of(UNABLE, b"k" * 32, 6785, 6786)) == {}
+    assert features_of(build_tunnel_support(UNABLE, b"k" * 32, 6785, 6786)) == {}
     assert read_features({"encrypted": True}) == TunnelSupport()
 
 
@@ -127,19 +127,19 @@ def test_both_ends_come_to_the_same_candidates(
 
 # Messages
 
-TERMS = ExchangeParameters(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
+TERMS = KeyExchangeParameters(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
 
 
 @pytest.mark.parametrize(
     "terms",
     [
         TERMS,
-        ExchangeParameters(),
+        KeyExchangeParameters(),
         replace(TERMS, pair=AddressPair(SIX, SIX + 1)),
         replace(TERMS, no_esp_reason="x" * 200),
     ],
 )
-def test_terms_are_read_as_they_were_packed(terms: ExchangeParameters) -> None:
+def test_terms_are_read_as_they_were_packed(terms: KeyExchangeParameters) -> None:
     assert key_messages.unpack_parameters(key_messages.pack_parameters(terms)) == terms
 
 
@@ -155,11 +155,11 @@ def test_invalid_terms_are_rejected(change: dict[str, object]) -> None:
 
 @pytest.mark.parametrize("floor", [None, 1, [], [1], [1, 2, 3], [-1, 1], [1 << 32, 1], [1, (1 << 48) - 1], [1, "1"]])
 def test_invalid_or_maximal_floor_is_rejected(floor: Plain) -> None:
-    assert key_messages.unpack_min_sequence(key_messages.pack_min_sequence((9, 120))) == (9, 120)
+    assert key_messages.unpack_min_offer_sequence(key_messages.pack_min_sequence((9, 120))) == (9, 120)
     with pytest.raises(RemoteError):
-        key_messages.unpack_min_sequence(pack({"floor": floor}))
+        key_messages.unpack_min_offer_sequence(pack({"floor": floor}))
     with pytest.raises(RemoteError):
-        key_messages.unpack_min_sequence(key_messages.pack_parameters(TERMS))
+        key_messages.unpack_min_offer_sequence(key_messages.pack_parameters(TERMS))
 
 
 def test_a_message_cut_off_anywhere_is_refused_or_harmless() -> None:
@@ -171,9 +171,9 @@ def test_a_message_cut_off_anywhere_is_refused_or_harmless() -> None:
 
 
 def test_address_pairs_fit_when_they_mirror_each_other() -> None:
-    assert AddressPair(ONE, TWO).fits(AddressPair(TWO, ONE))
-    assert not AddressPair(ONE, TWO).fits(AddressPair(TWO, SIX))
-    assert not AddressPair(ONE, TWO).fits(None)
+    assert AddressPair(ONE, TWO).matches_remote_view(AddressPair(TWO, ONE))
+    assert not AddressPair(ONE, TWO).matches_remote_view(AddressPair(TWO, SIX))
+    assert not AddressPair(ONE, TWO).matches_remote_view(None)
 
 
 PROBE = TunnelProbe(probe_messages.REQUEST, KernelTunnel.IPSEC, True, b"e" * 8, b"t" * 8)
@@ -202,4 +202,4 @@ def test_what_is_no_probe_is_refused(data: bytes) -> None:
 
 def test_the_overhead_is_that_of_the_tunnel_that_adds_most() -> None:
     esp, esp_over_ipv4 = KernelCapabilities("no", "", ""), KernelCapabilities("no", "", "no")
-    assert [ability.overhead for ability in (ABLE, esp, esp_over_ipv4, UNABLE)] == [100, 60, 40, 0]
+    assert [ability.max_encryption_overhead_bytes for ability in (ABLE, esp, esp_over_ipv4, UNABLE)] == [100, 60, 40, 0]

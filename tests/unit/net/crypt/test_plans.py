@@ -32,7 +32,7 @@ def test_up_to_date_device_needs_no_change() -> None:
 
 def test_a_new_device_gets_everything() -> None:
     change = plan_device(WANTED, WireGuardDevice("weave-wg", b"", 0, ()), NOW_S)
-    assert change.key_and_port == (PRIVATE, 6785)
+    assert change.private_key_and_port == (PRIVATE, 6785)
     assert [(peer.public_key, peer.endpoint) for peer in change.peers] == [(KEY, ENDPOINT)]
 
 
@@ -41,7 +41,7 @@ def test_a_live_peer_that_moved_is_left_where_it_is() -> None:
 
 
 def test_endpoint_of_an_expired_session_is_reset() -> None:
-    dead = replace(PEER, endpoint=MOVED, last_handshake_s=int(NOW_S - HANDSHAKE_STALE_S - 1))
+    dead = replace(PEER, endpoint=MOVED, last_handshake_at=int(NOW_S - HANDSHAKE_STALE_S - 1))
     assert [peer.endpoint for peer in plan_device(WANTED, replace(DEVICE, peers=(dead,)), NOW_S).peers] == [ENDPOINT]
 
 
@@ -66,7 +66,7 @@ def test_undesired_peer_is_removed_unless_adopted() -> None:
 
 
 def test_device_with_another_key_gets_the_local_key() -> None:
-    assert plan_device(WANTED, replace(DEVICE, private_key=OTHER), NOW_S).key_and_port == (PRIVATE, 6785)
+    assert plan_device(WANTED, replace(DEVICE, private_key=OTHER), NOW_S).private_key_and_port == (PRIVATE, 6785)
 
 
 def states(desired: dict[PolicySelector, int], reqid: int = REQID) -> list[PolicyState]:

@@ -1,4 +1,4 @@
-"""The C fast path on a relay: it forwards exactly the datagrams that `RelayRouter` would forward.
+"""The C fast path on a relay: it forwards exactly the datagrams that `SleeveRelayRouter` would forward.
 
 a ──→ b ──→ c       b is the relay, and has cached the route from a to c
 """

@@ -11,7 +11,7 @@ from weave.net.bridge.queries import general_query_frames
 from weave.net.containers.frames import gratuitous_frame
 from weave.net.model import Mac, Packed
 from weave.net.sleeve import limits
-from weave.net.sleeve.control.messages import MessageReader, PeerList, SleeveStatus, encode_with_length
+from weave.net.sleeve.control.messages import MessageReader, PeerListChunk, SleeveStatus, encode_with_length
 from weave.net.sleeve.idle import QUEUE_FULL, WAKE_FAILED
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import is_cluster_local_batch
@@ -241,7 +241,7 @@ def test_the_queue_is_bounded_and_a_link_that_does_not_wake_is_reported_down() -
 
 def test_the_router_and_the_sleeve_exchange_the_idle_state() -> None:
     peers = idle().hosts["a"].core.peers.values()
-    sent = PeerList(tuple(replace(peer.config, other_cluster=peer.is_idle) for peer in peers), is_last_chunk=True)
+    sent = PeerListChunk(tuple(replace(peer.config, other_cluster=peer.is_idle) for peer in peers), is_last_chunk=True)
     configs, status = MessageReader().feed(
         encode_with_length(sent) + encode_with_length(SleeveStatus(tuple(peer.status() for peer in peers), {}))
     )

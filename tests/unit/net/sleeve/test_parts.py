@@ -14,22 +14,22 @@ from weave.net.sleeve.control.messages import (
     MacUpdate,
     Message,
     MessageReader,
-    PeerList,
+    PeerListChunk,
     ProcessInfo,
     Quit,
     SleeveStatus,
+    build_peer_list_messages,
     decode,
     encode_with_length,
     macs_messages,
-    peers_messages,
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.peer import ReorderBuffer
 from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
 from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, TokenBucket, Verdict, decrypt_cookie
-from weave.net.sleeve.protocol.keys import sleeve_psk, tag, tag_key
-from weave.net.sleeve.protocol.reassembly import Reassembly
+from weave.net.sleeve.protocol.keys import compute_auth_tag, sleeve_psk, tag_key
+from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
 from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.session import SleeveSession
@@ -37,14 +37,14 @@ from weave.net.sleeve.protocol.wire import (
     HEADER_BYTES,
     RELAY_BYTES,
     TAG_BYTES,
-    AddressHint,
     Control,
-    Echo,
     Key,
     MissingBatch,
     Nack,
+    PeerAddressHint,
     PeerAddressRequest,
     Probe,
+    ProbeReply,
     SleeveError,
     decode_control,
     encode_control,
@@ -80,7 +80,7 @@ def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: rando
     pieces = [unit[at : at + size] for at in range(0, len(unit), size)]
     reorder_buffer = list(range(len(pieces)))
     rng.shuffle(reorder_buffer)
-    reassembly = Reassembly(ReplayWindow())
+    reassembly = BatchReassembler(ReplayWindow())
     done = [reassembly.add(7, len(pieces), index, pieces[index], 0.0) for index in reorder_buffer]
     assert done[-1] == unit
     assert done[:-1] == [None] * (len(pieces) - 1)
@@ -92,18 +92,18 @@ def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: rando
     [(limits.MAX_AHEAD + 1, 2, 0), (0, 0, 0), (0, limits.MAX_FRAGMENTS + 1, 0), (0, 2, 2), (0, 2, 255)],
 )
 def test_fragments_that_cannot_be_are_dropped(counter: int, total: int, index: int) -> None:
-    reassembly = Reassembly(ReplayWindow())
+    reassembly = BatchReassembler(ReplayWindow())
     assert reassembly.add(counter, total, index, b"x", 0.0) is None
     assert reassembly.dropped == 1
     assert all(unit.length == 0 for unit in reassembly.partial.values())
 
 
 def test_what_waits_for_fragments_is_bounded() -> None:
-    reassembly = Reassembly(ReplayWindow())
+    reassembly = BatchReassembler(ReplayWindow())
     for counter in range(2 * limits.MAX_PARTIAL):
         reassembly.add(counter, 3, 0, bytes(1400), 0.0)
     assert sorted(reassembly.partial) == list(range(limits.MAX_PARTIAL, 2 * limits.MAX_PARTIAL))
-    big = Reassembly(ReplayWindow())
+    big = BatchReassembler(ReplayWindow())
     for counter in range(limits.MAX_PARTIAL):
         for index in range(100):
             big.add(counter, 101, index, bytes(650), 0.0)
@@ -111,7 +111,7 @@ def test_what_waits_for_fragments_is_bounded() -> None:
 
 
 def test_a_unit_longer_than_any_is_thrown_away() -> None:
-    reassembly = Reassembly(ReplayWindow())
+    reassembly = BatchReassembler(ReplayWindow())
     for index in range(limits.MAX_BATCH // 8000 + 1):
         reassembly.add(0, 20, index, bytes(8000), 0.0)
     assert not reassembly.partial
@@ -120,9 +120,9 @@ def test_a_unit_longer_than_any_is_thrown_away() -> None:
 # -- recovery ------------------------------------------------------------------------------------------------------
 
 
-def recovery() -> tuple[LossRecovery, Reassembly, ReplayWindow]:
+def recovery() -> tuple[LossRecovery, BatchReassembler, ReplayWindow]:
     window = ReplayWindow()
-    reassembly = Reassembly(window)
+    reassembly = BatchReassembler(window)
     return LossRecovery(window, reassembly), reassembly, window
 
 
@@ -256,14 +256,14 @@ CONTROLS: list[Control] = [
     Probe(1472, 9, 1 << 40),
     Probe(0, 1 << 31, 7, is_quality_probe=True),
     Probe(0, 9, 0, supports_quality_probes=False),
-    Echo(0, 9, HERE),
-    Echo(0, 9, None, is_quality_probe=True),
-    Echo(0, 9, HERE, supports_quality_probes=False),
-    Echo(0, 9, THERE),
-    Echo(0, 9, None),
+    ProbeReply(0, 9, HERE),
+    ProbeReply(0, 9, None, is_quality_probe=True),
+    ProbeReply(0, 9, HERE, supports_quality_probes=False),
+    ProbeReply(0, 9, THERE),
+    ProbeReply(0, 9, None),
     Nack((MissingBatch(1, 0), MissingBatch(1 << 50, 1 << 159))),
     PeerAddressRequest(KEY),
-    AddressHint(KEY, THERE),
+    PeerAddressHint(KEY, THERE),
 ]
 
 
@@ -288,7 +288,7 @@ def test_unknown_control_type_is_skipped() -> None:
 
 MESSAGES: list[Message] = [
     Keys(b"s" * 32, (b"k" * 32, b"l" * 32)),
-    PeerList((PeerConfig("h2", KEY, (HERE, THERE)),), is_last_chunk=True),
+    PeerListChunk((PeerConfig("h2", KEY, (HERE, THERE)),), is_last_chunk=True),
     MacUpdate(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), replaces_all=False),
     Quit(),
     ProcessInfo(1, 99),
@@ -320,10 +320,10 @@ def test_malformed_message_from_a_router_is_rejected() -> None:
 
 def test_long_lists_are_cut_into_messages() -> None:
     configs = [PeerConfig(f"h{number}", KEY, (HERE,)) for number in range(2500)]
-    parts = peers_messages(configs)
-    assert [part.is_last_chunk for part in parts if isinstance(part, PeerList)] == [False, False, True]
-    assert [peer for part in parts if isinstance(part, PeerList) for peer in part.peers] == configs
-    assert peers_messages([]) == [PeerList((), is_last_chunk=True)]
+    parts = build_peer_list_messages(configs)
+    assert [part.is_last_chunk for part in parts if isinstance(part, PeerListChunk)] == [False, False, True]
+    assert [peer for part in parts if isinstance(part, PeerListChunk) for peer in part.peers] == configs
+    assert build_peer_list_messages([]) == [PeerListChunk((), is_last_chunk=True)]
     macs = {number.to_bytes(6): "h2" for number in range(9000)}
     assert [part.replaces_all for part in macs_messages(macs, replaces_all=True) if isinstance(part, MacUpdate)] == [
         True,
@@ -407,16 +407,16 @@ def test_a_cookie_is_good_for_its_address_alone_and_not_for_ever() -> None:
     rng = random.Random(1)
     door = HandshakeLimiter(rng.randbytes)
     now = 100.0
-    while door.decide(b"x", rng.randbytes(16), bytes(16), HERE, now) is Verdict.SERVE:
+    while door.evaluate_initiation(b"x", rng.randbytes(16), bytes(16), HERE, now) is Verdict.SERVE:
         pass
     key, first = tag_key(PSK, KEY), rng.randbytes(16)
     cookie = decrypt_cookie(door.cookie_reply(key, first, 7, HERE, now), key, first)
     assert cookie is not None
-    second = tag(cookie, b"signed")
-    assert door.decide(b"signed", rng.randbytes(16), second, THERE, now) is Verdict.COOKIE
-    assert door.decide(b"signed", rng.randbytes(16), second, HERE, now) is Verdict.SERVE
-    assert door.decide(b"signed", first, second, HERE, now) is Verdict.SERVE
-    assert door.decide(b"signed", first, second, HERE, now) is Verdict.REFUSE, "once each"
+    second = compute_auth_tag(cookie, b"signed")
+    assert door.evaluate_initiation(b"signed", rng.randbytes(16), second, THERE, now) is Verdict.COOKIE
+    assert door.evaluate_initiation(b"signed", rng.randbytes(16), second, HERE, now) is Verdict.SERVE
+    assert door.evaluate_initiation(b"signed", first, second, HERE, now) is Verdict.SERVE
+    assert door.evaluate_initiation(b"signed", first, second, HERE, now) is Verdict.REFUSE, "once each"
 
 
 def test_a_forged_cookie_is_none() -> None:

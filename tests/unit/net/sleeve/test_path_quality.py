@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.path_quality import PathComparison, PathKind, PathQuality
+from weave.net.sleeve.path_quality import DirectOrRelaySelector, PathKind, PathQuality
 
 HOUR_S = 3600.0
 Loss = Callable[[float], float]
@@ -27,7 +27,7 @@ class Road:
         through: Loss = lambda _: 0.0,
         rtts: tuple[float, float] = (0.001, 0.002),
     ) -> None:
-        self.comparison = PathComparison()
+        self.comparison = DirectOrRelaySelector()
         self.comparison.choose_relay(["b"], 0.0)
         self.rng = random.Random(seed)
         self.losses = direct, through
@@ -188,7 +188,7 @@ def test_dead_path_is_used_once_it_responds_steadily() -> None:
 
 
 def test_next_relay_is_tried_when_one_is_unusable() -> None:
-    comparison, now, tried = PathComparison(), 0.0, []
+    comparison, now, tried = DirectOrRelaySelector(), 0.0, []
     for _ in range(60):
         comparison.choose_relay(["b", "d"], now)
         tried.append(comparison.relay)
@@ -216,7 +216,7 @@ def test_measurements_are_available_soon_after_a_switch() -> None:
 
 
 def test_unsolicited_or_late_echo_is_ignored() -> None:
-    comparison = PathComparison()
+    comparison = DirectOrRelaySelector()
     comparison.record_reply(7, PathKind.DIRECT, 1.0)
     for at in range(limits.TRIALS_ENOUGH):
         number = comparison.start_probe_pair(10.0 * at)

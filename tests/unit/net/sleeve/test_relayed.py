@@ -17,7 +17,7 @@ from weave.net.sleeve import limits
 from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.probe_stats import PathMtuSearch
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, RELAY_HEAD, Address, DatagramType
-from weave.net.sleeve.relaying import RelayRouter
+from weave.net.sleeve.relaying import SleeveRelayRouter
 
 A_DATAGRAM = 1200
 """Bytes of a frame that fits one."""
@@ -205,7 +205,7 @@ SPOILS: list[Callable[[bytes], bytes]] = [
 ]
 
 
-def expected(relaying: RelayRouter, datagrams: list[bytes], source: Address) -> list[tuple[Address, bytes]]:
+def expected(relaying: SleeveRelayRouter, datagrams: list[bytes], source: Address) -> list[tuple[Address, bytes]]:
     """Return the datagrams that must be forwarded when each is filtered individually."""
     taken = [
         relaying.handle_relayed(datagram, source)

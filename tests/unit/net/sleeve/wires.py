@@ -146,7 +146,7 @@ class Net:
         """Let time pass."""
         end = self.now + seconds
         while True:
-            due = [host.core.deadline() for host in self.hosts.values()] + [item[0] for item in self.flying]
+            due = [host.core.next_tick_at() for host in self.hosts.values()] + [item[0] for item in self.flying]
             at = max(self.now, min(due, default=end))
             if at > end:
                 break

@@ -8,7 +8,7 @@ from weave.addresses import IPAddress, int_to_address, ip_address
 from weave.api import codes
 from weave.api.findings import BROKEN, NOTE, WARNING, Finding
 from weave.api.report import PLAIN, LinkCode
-from weave.features.diagnosis.facts import BridgePort, HostFacts, HostNetwork, ProcessFacts, RouteLookup
+from weave.features.diagnosis.facts import BridgePort, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
 from weave.features.diagnosis.firewall import explanation
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_ping_limit
 from weave.features.diagnosis.firewall.required_flows import (
@@ -67,7 +67,7 @@ def host_findings(status: RouterStatus, facts: HostFacts, *, vxlan_port: int, is
         yield replace(finding, host=host)
 
 
-def forwarding_findings(network: HostNetwork, version: int) -> list[Finding]:
+def forwarding_findings(network: HostNetnsFacts, version: int) -> list[Finding]:
     """Return a finding if IP forwarding is disabled: on the whole host, on the bridge, or on the uplink."""
     return [
         codes.FORWARDING_DISABLED.finding(name=name)

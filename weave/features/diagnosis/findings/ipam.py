@@ -43,5 +43,5 @@ def _explain_missing_ring(ipam: IpamStatus) -> Finding:
     if ipam.consensus is None:
         return codes.IPAM_ONLY_OBSERVERS.finding(range=ipam.range)
     return codes.IPAM_NO_QUORUM.finding(
-        range=ipam.range, quorum=ipam.consensus.quorum, known_nodes=ipam.consensus.known_routers
+        range=ipam.range, quorum=ipam.consensus.quorum, known_nodes=ipam.consensus.known_router_count
     )

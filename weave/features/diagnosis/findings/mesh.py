@@ -74,7 +74,7 @@ def known_peers(status: RouterStatus) -> list[Peer]:
     return [peer for peer in status.peers if peer.is_reachable or not is_taken_over or peer.name in owners]
 
 
-def _expired_range_owners(status: RouterStatus) -> list[RangeOwner]:
+def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:
     """Return the unreachable peers that own IPAM ranges but are not in the topology, as after a router restart."""
     in_topology = {peer.name for peer in status.peers}
     owners = {
@@ -90,7 +90,11 @@ def unreachable_hosts(status: RouterStatus) -> list[str]:
     """Return the unreachable hosts that were not removed."""
     return [
         *(peer.display_name for peer in known_peers(status) if not peer.is_reachable),
-        *(owner.display_name for owner in _expired_range_owners(status) if owner.peer not in status.revoked_peers),
+        *(
+            owner.display_name
+            for owner in _range_owners_not_in_topology(status)
+            if owner.peer not in status.revoked_peers
+        ),
     ]
 
 
@@ -110,7 +114,7 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
         failing = [pair for pair in failing if pair not in causes]
         unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name)
         yield unreachable.with_cause(_connection_finding(*causes[0], status.port)) if causes else unreachable
-    for owner in _expired_range_owners(status):
+    for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
         else:

@@ -41,7 +41,7 @@ class ResolverFiles:
     resolv_conf: ResolvConf
     hosts_file_ips: tuple[str, ...] = ()
     """The addresses for the name in /etc/hosts."""
-    uses_dns: bool = True
+    nsswitch_enables_dns: bool = True
     """The container's nsswitch.conf enables DNS."""
 
 
@@ -107,7 +107,7 @@ def resolver_file_steps(
         ]
     if files.hosts_file_ips:
         return [codes.HOSTS_FILE_OK.finding(container=display_name, name=name, listed=", ".join(files.hosts_file_ips))]
-    if not files.uses_dns:
+    if not files.nsswitch_enables_dns:
         return [codes.DNS_DISABLED.finding(container=display_name)]
     return []
 
@@ -120,7 +120,7 @@ def expand_search_list(conf: ResolvConf, name: str) -> list[str]:
     return [f"{name}.", *searched] if name.count(".") >= conf.ndots else [*searched, f"{name}."]
 
 
-def resolution_steps(
+def dns_resolution_steps(
     display_name: str,
     name: str,
     conf: ResolvConf,

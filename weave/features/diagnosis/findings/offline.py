@@ -22,7 +22,7 @@ BUSY_SHARE = 0.05
 class CpuUsage:
     """The CPU use of a process while `weave check` waited for its response, in seconds."""
 
-    running_s: float = 0.0
+    on_cpu_s: float = 0.0
     runnable_s: float = 0.0
     """The time that the process spent runnable in the run queue."""
     elapsed_s: float = 0.0
@@ -31,7 +31,7 @@ class CpuUsage:
     @property
     def is_busy(self) -> bool:
         """Return whether the process was running or runnable for a significant time."""
-        return self.running_s + self.runnable_s > BUSY_SHARE * self.elapsed_s
+        return self.on_cpu_s + self.runnable_s > BUSY_SHARE * self.elapsed_s
 
 
 def unresponsive_router_finding(
@@ -55,7 +55,7 @@ def unresponsive_router_finding(
     if process.state in ("T", "t"):
         return replace(next(process_and_disk_findings(HostFacts(router=process))), host=host)
     seen = (
-        f"in {use.elapsed_s:.0f} s, the process ran for {use.running_s:.1f} s "
+        f"in {use.elapsed_s:.0f} s, the process ran for {use.on_cpu_s:.1f} s "
         f"and waited for a CPU for {use.runnable_s:.1f} s"
         if use.elapsed_s
         else ""

@@ -53,7 +53,7 @@ def evaluate_probes(
         return codes.CONNECTION_REFUSED.finding(flow=flow, destination=destination)
     if answered == sent:
         note = ", which refused the connections" if REFUSED in outcomes else ""
-        if not note and (proxy := next((hop for hop in hops if hop.point == HTTP_PROXY_PORT), None)):
+        if not note and (proxy := next((hop for hop in hops if hop.capture_point == HTTP_PROXY_PORT), None)):
             if hops[-1] is proxy or hops[-1].host != remote_host or not hops[-1].probe_count:
                 return codes.PROBES_REACHED_ONLY_PROXY.finding(
                     flow=flow, host=proxy.host, destination=destination, source=source
@@ -162,7 +162,7 @@ def _locate_loss(flow: str, sent: int, names: tuple[str, str], hops: Sequence[Ho
     if remote_host and last.host != remote_host:
         return codes.PROBES_LOST_UNCOUNTED.finding(flow=flow, host=last.host, remote_host=remote_host, sent=sent)
     if not last.reply_count:
-        if last.point != CapturePoint(HopKind.VETH, destination):
+        if last.capture_point != CapturePoint(HopKind.VETH, destination):
             return codes.PROBES_LOST_BEFORE_BACKEND.finding(flow=flow, hop=last, sent=sent, destination=destination)
         return codes.PROBES_UNANSWERED.finding(flow=flow, destination=destination, sent=sent)
     for hop in reversed(hops):
@@ -178,9 +178,9 @@ def _explain_loss_between(flow: str, sent: int, packets: str, sender: str, last:
         return codes.PROBES_LOST_IN_SENDER.finding(flow=flow, packets=packets, sender=sender, hop=hop, sent=sent)
     if last.host == hop.host:
         return codes.PROBES_LOST_ON_HOST.finding(
-            flow=flow, packets=packets, host=hop.host, first=last.point, second=hop.point, sent=sent
+            flow=flow, packets=packets, host=hop.host, first=last.capture_point, second=hop.capture_point, sent=sent
         )
-    if hop.point.kind is not HopKind.TUNNEL:
+    if hop.capture_point.kind is not HopKind.TUNNEL:
         return codes.PROBES_LOST_ON_LAN.finding(
             flow=flow, packets=packets, first=last, second=hop, sent=sent, before=last.host, after=hop.host
         )

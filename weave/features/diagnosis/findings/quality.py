@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
-from weave.features.diagnosis.facts import BurstResult
+from weave.features.diagnosis.facts import ProbeBurstResult
 
 MIN_LOST = 2
 WARNING_LOSS = 0.03
@@ -20,13 +20,13 @@ SLOW_BITS_PER_S = 3e6
 LARGE_FIX = "the path MTU is too small: raise it, or start one router with a smaller --mtu"
 
 
-def quality_findings(burst: BurstResult, pair: str) -> Iterator[Finding]:
+def quality_findings(burst: ProbeBurstResult, pair: str) -> Iterator[Finding]:
     """Yield a path's problems, or nothing if no probe was answered. `pair` is its name, such as "h1 and h2"."""
     if not burst.has_replies:
         return
-    lost = burst.small_probes - burst.small_replies
-    share = lost / burst.small_probes
-    small = f"{burst.small_replies} of {burst.small_probes} small packets"
+    lost = burst.small_probe_count - burst.small_replies
+    share = lost / burst.small_probe_count
+    small = f"{burst.small_replies} of {burst.small_probe_count} small packets"
     if burst.is_flapping:
         yield codes.PATH_FLAPPING.finding(pair=pair, percent=round(100 * share), answered=small)
         return
@@ -35,14 +35,19 @@ def quality_findings(burst: BurstResult, pair: str) -> Iterator[Finding]:
             severity=BROKEN if share >= BROKEN_LOSS else WARNING, percent=round(100 * share), pair=pair, answered=small
         )
     elif burst.large_probes and not burst.large_replies and not burst.burst_replies:
-        yield codes.LARGE_PINGS_LOST.finding(pair=pair, answered=small, large=burst.large_probes + burst.burst_probes)
-    elif burst.burst_probes and burst.burst_probes - burst.burst_replies >= WARNING_BURST_LOSS * burst.burst_probes:
+        yield codes.LARGE_PINGS_LOST.finding(
+            pair=pair, answered=small, large=burst.large_probes + burst.back_to_back_probes
+        )
+    elif (
+        burst.back_to_back_probes
+        and burst.back_to_back_probes - burst.burst_replies >= WARNING_BURST_LOSS * burst.back_to_back_probes
+    ):
         yield codes.BURST_LOSS.finding(
             pair=pair,
             burst_replies=burst.burst_replies,
-            burst=burst.burst_probes,
+            burst=burst.back_to_back_probes,
             small_replies=burst.small_replies,
-            small=burst.small_probes,
+            small=burst.small_probe_count,
         )
     elif 0 < burst.bits_per_s < SLOW_BITS_PER_S:
         yield codes.LOW_BANDWIDTH.finding(
@@ -54,7 +59,7 @@ def quality_findings(burst: BurstResult, pair: str) -> Iterator[Finding]:
         )
 
 
-def link_findings(host: str, measured: Mapping[str, BurstResult]) -> Iterator[Finding]:
+def link_findings(host: str, measured: Mapping[str, ProbeBurstResult]) -> Iterator[Finding]:
     """Yield the problems of a host's links."""
     for other, burst in measured.items():
         for finding in quality_findings(burst, f"{host} and {other}"):

@@ -28,7 +28,7 @@ def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
 
     Findings about packet loss come after their possible causes.
     """
-    findings = _attach_symptoms(list(findings))
+    findings = _merge_symptoms_into_causes(list(findings))
     groups: dict[tuple[str, ...], list[Finding]] = {}
     for finding in _deduplicate_link_findings(
         [finding for finding in findings if not _is_symptom_of_other_finding(finding, findings)]
@@ -50,7 +50,7 @@ def _is_symptom_of_other_finding(finding: Finding, findings: Sequence[Finding]) 
     )
 
 
-def _attach_symptoms(findings: list[Finding]) -> list[Finding]:
+def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
     """Merge each link symptom (such as packet loss) into the finding that explains it, as evidence.
 
     A limit on pings goes first, and stays a warning: the measurement says nothing about other traffic.
@@ -63,7 +63,7 @@ def _attach_symptoms(findings: list[Finding]) -> list[Finding]:
             and finding.other_host
             and finding is not cause
             and finding.severity != NOTE
-            and bool(finding.evidence) in _explainable_symptoms(cause)
+            and bool(finding.evidence) in _explainable_link_problems(cause)
             and cause.host in (finding.host, finding.other_host)
         ]
         if not symptoms:
@@ -76,7 +76,7 @@ def _attach_symptoms(findings: list[Finding]) -> list[Finding]:
     return findings
 
 
-def _explainable_symptoms(cause: Finding) -> tuple[bool, ...]:
+def _explainable_link_problems(cause: Finding) -> tuple[bool, ...]:
     """Return the kinds of link problem that `cause` can explain.
 
     The tuple contains True for problems that probes measured, and False for problems that a router reported.

@@ -93,7 +93,7 @@ class _ChainTraversal:
     table: tuple[str, str]
     """The family and name of the table in which named sets are looked up."""
     may_be_accepted: bool = False
-    partial_drop: FirewallDrop | None = None
+    rate_or_random_drop: FirewallDrop | None = None
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
     rate_limited_accept: FirewallDrop | None = None
     """The first rule that accepts new connections up to a limit."""
@@ -105,13 +105,13 @@ class _ChainTraversal:
     """All rules with a verdict and a condition that cannot be evaluated."""
 
 
-def find_drops(
+def find_partial_and_full_drops(
     rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint]
 ) -> tuple[FirewallDrop | None, FirewallDrop | None]:
     """Return the first rule that drops a fraction of the packets, and the first rule or policy that drops them all."""
     partial, total = None, None
     for walk, drop in _walk_base_chains(rules, packet, path):
-        partial = partial or walk.partial_drop
+        partial = partial or walk.rate_or_random_drop
         if drop is not None and walk.rate_limited_accept is not None:
             partial = partial or walk.rate_limited_accept  # the chain drops only the connections over the limit
         else:
@@ -214,7 +214,7 @@ def _record_possible_verdict(
     if verb in ("drop", "reject"):
         walk.conditional_verdicts.append(FirewallDrop(chain, rule, verb, False, walk.hook_point, limits_connections))
         if is_sampled:
-            walk.partial_drop = walk.partial_drop or walk.conditional_verdicts[-1]
+            walk.rate_or_random_drop = walk.rate_or_random_drop or walk.conditional_verdicts[-1]
         return
     if is_sampled and verb in ("accept", "return"):
         walk.conditional_verdicts.append(FirewallDrop(chain, rule, "limit", False, walk.hook_point, limits_connections))
@@ -265,14 +265,14 @@ def _is_rate_limited_or_random(walk: _ChainTraversal, rule: Sequence[Json]) -> b
     """Return whether all unevaluated matches of a rule are rate limits, quotas or random matches."""
     unknown = [expression for expression in rule if _evaluate_condition(walk, expression) is None]
     return all(
-        _is_limit(expression)
+        _is_limit_statement(expression)
         or expression.get("xt", {}).get("name") in SAMPLING_MATCHES
         or "numgen" in str(expression.get("match", {}).get("left"))
         for expression in unknown
     )
 
 
-def _is_limit(expression: Json) -> bool:
+def _is_limit_statement(expression: Json) -> bool:
     """Return whether an nft statement is a rate limit, a quota or a connection count, by itself or in a dynamic set."""
     nested = (expression.get("set") or expression.get("meter") or {}).get("stmt", [])
     statements = nested if isinstance(nested, list) else [nested]
@@ -286,7 +286,7 @@ def _counts_connections(expression: Json) -> bool:
         (match.get("left") == {"ct": {"key": "state"}} and match.get("right") in ("new", ["new"]))
         or expression.get("xt", {}).get("name") in _PER_CLIENT_MATCHES
         or "ct count" in expression
-        or (_is_limit(expression) and ("set" in expression or "meter" in expression))
+        or (_is_limit_statement(expression) and ("set" in expression or "meter" in expression))
     )
 
 
@@ -295,14 +295,14 @@ def _evaluate_condition(walk: _ChainTraversal, expression: Json) -> bool | None:
         match = expression["match"]
         return _evaluate_match(walk, match["left"], match["op"], match["right"])
     if "vmap" in expression:
-        return None if _packet_value(walk, expression["vmap"]["key"]) is None else True
+        return None if _evaluate_packet_field(walk, expression["vmap"]["key"]) is None else True
     if "xt" in expression:
         return True if expression["xt"].get("type") == "target" or expression["xt"].get("name") == "comment" else None
-    return None if _is_limit(expression) else True
+    return None if _is_limit_statement(expression) else True
 
 
 def _evaluate_match(walk: _ChainTraversal, left: Json, operator: str, right: Json) -> bool | None:
-    value = _packet_value(walk, left)
+    value = _evaluate_packet_field(walk, left)
     if value is None or operator not in ("==", "!=", "in"):
         return None
     if value is False:  # a field of another protocol: the rule is about other packets
@@ -313,7 +313,7 @@ def _evaluate_match(walk: _ChainTraversal, left: Json, operator: str, right: Jso
     return is_member if operator != "!=" else not is_member
 
 
-def _packet_value(walk: _ChainTraversal, left: Json) -> str | int | bool | None:
+def _evaluate_packet_field(walk: _ChainTraversal, left: Json) -> str | int | bool | None:
     """Return the packet's value for an expression; False if the packet lacks the field, None if it is unknown."""
     if not isinstance(left, dict):
         return None

@@ -45,18 +45,18 @@ def accept_command(drop: FirewallDrop, packet: TracedPacket, iif: str = "", oif:
     if packet.is_reply and drop.chain.family in ("ip", "ip6", "inet") and drop.chain.priority > CONNTRACK_PRIORITY:
         iptables += " -m conntrack --ctstate ESTABLISHED"  # any client can send from the server's port
         nft += " ct state established"
-    return _insert_accept(drop, iif, oif, iptables, nft)
+    return _accept_rule_command(drop, iif, oif, iptables, nft)
 
 
 def accept_subnet_command(drop: FirewallDrop, subnet: IPNetwork, iif: str, oif: str) -> str:
     """Return the command that inserts an accept rule for all packets within a subnet."""
     family = "ip" if subnet.version == 4 else "ip6"
-    return _insert_accept(
+    return _accept_rule_command(
         drop, iif, oif, f"-s {subnet} -d {subnet}", f"{family} saddr {subnet} {family} daddr {subnet}"
     )
 
 
-def _insert_accept(drop: FirewallDrop, iif: str, oif: str, iptables_match: str, nft_match: str) -> str:
+def _accept_rule_command(drop: FirewallDrop, iif: str, oif: str, iptables_match: str, nft_match: str) -> str:
     chain = drop.chain
     iif = drop.hook_point.iif and iif  # a hook may know only one interface
     oif = drop.hook_point.oif and oif
@@ -78,7 +78,7 @@ def _format_expression(expression: Json) -> str:
     if "match" in expression:
         match = expression["match"]
         operator = "" if match["op"] in ("==", "in") else f"{match['op']} "
-        return f"{_format_selector(match['left'])} {operator}{_format_value(match['right'])}"
+        return f"{_format_match_left(match['left'])} {operator}{_format_match_right(match['right'])}"
     for verb in (*VERDICTS, "notrack"):
         if verb in expression:
             return verb
@@ -90,11 +90,11 @@ def _format_expression(expression: Json) -> str:
         unit = f" {limit['rate_unit']}/" if "rate_unit" in limit else "/"
         return f"limit rate {'over ' if limit.get('inv') else ''}{limit.get('rate')}{unit}{limit.get('per')}"
     if "vmap" in expression:
-        return f"{_format_selector(expression['vmap']['key'])} vmap"
+        return f"{_format_match_left(expression['vmap']['key'])} vmap"
     return ""
 
 
-def _format_selector(left: Json) -> str:
+def _format_match_left(left: Json) -> str:
     if isinstance(left, dict) and "numgen" in left:
         return f"numgen {left['numgen'].get('mode')} mod {left['numgen'].get('mod')}"
     if not isinstance(left, dict):
@@ -105,16 +105,16 @@ def _format_selector(left: Json) -> str:
     return str(selector.get("key", "?")) if "meta" in left else f"ct {selector.get('key', '?')}"
 
 
-def _format_value(right: Json) -> str:
+def _format_match_right(right: Json) -> str:
     if isinstance(right, list):
-        return ",".join(map(_format_value, right))
+        return ",".join(map(_format_match_right, right))
     if not isinstance(right, dict):
         return str(right)
     if "set" in right:
         return (
-            f"{{ {', '.join(map(_format_value, right['set']))} }}"
+            f"{{ {', '.join(map(_format_match_right, right['set']))} }}"
             if len(right["set"]) > 1
-            else _format_value(right["set"][0])
+            else _format_match_right(right["set"][0])
         )
     if "prefix" in right:
         return f"{right['prefix']['addr']}/{right['prefix']['len']}"

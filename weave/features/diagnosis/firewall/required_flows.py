@@ -9,7 +9,13 @@ from weave.api.findings import BROKEN, WARNING, Finding, Severity
 from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCode
 from weave.features.diagnosis.facts import RouteLookup
 from weave.features.diagnosis.firewall import explanation
-from weave.features.diagnosis.firewall.evaluator import NAT_VERBS, FirewallDrop, HookPoint, TracedPacket, find_drops
+from weave.features.diagnosis.firewall.evaluator import (
+    NAT_VERBS,
+    FirewallDrop,
+    HookPoint,
+    TracedPacket,
+    find_partial_and_full_drops,
+)
 from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 from weave.features.diagnosis.status import Link
 
@@ -53,14 +59,14 @@ def firewall_findings(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> It
     """Yield a finding for each firewall rule that drops a flow that weave requires. Each rule is reported once."""
     dropped: dict[tuple[str, str, bool], list[tuple[FirewallDrop, RequiredFlow]]] = {}
     for flow in flows:
-        partial, total = find_drops(rules, flow.packet, flow.hooks)
+        partial, total = find_partial_and_full_drops(rules, flow.packet, flow.hooks)
         for drop in filter(None, (partial, total)):
             dropped.setdefault((drop.chain.display_name, str(drop.rule), drop is partial), []).append((drop, flow))
     for (_, _, is_partial), victims in dropped.items():
-        yield _drop_to_finding(rules, *victims[0], _accept_commands(victims), is_partial=is_partial)
+        yield _drop_to_finding(rules, *victims[0], _firewall_accept_commands(victims), is_partial=is_partial)
 
 
-def _accept_commands(victims: Sequence[tuple[FirewallDrop, RequiredFlow]]) -> str:
+def _firewall_accept_commands(victims: Sequence[tuple[FirewallDrop, RequiredFlow]]) -> str:
     """Return the commands that accept all flows that one rule drops, so that the replies pass too.
 
     A rule that drops both directions between containers does not depend on the port, so its fix accepts the subnet.
@@ -96,7 +102,7 @@ def _drop_to_finding(
         return codes.EGRESS_FOREIGN_SNAT.finding(cause=cause)
     if drop.verdict in NAT_VERBS:
         return codes.FIREWALL_FOREIGN_NAT.finding(severity=state, cause=cause)
-    if flow.has_non_container_source and _depends_on_source(rules, flow):
+    if flow.has_non_container_source and _may_accept_other_source(rules, flow):
         source = flow.packet.source
         listing = f"{drop.chain.iptables_command}-save" if drop.chain.iptables_command else "nft list ruleset"
         if flow.is_routed:
@@ -109,10 +115,10 @@ def _drop_to_finding(
     return codes.FIREWALL_DROPS.finding(severity=state, other_host=flow.other_host, cause=cause, command=command)
 
 
-def _depends_on_source(rules: ListedRuleset, flow: RequiredFlow) -> bool:
+def _may_accept_other_source(rules: ListedRuleset, flow: RequiredFlow) -> bool:
     """Return whether the firewall may accept the same packet from another source address."""
     from_any_source = replace(flow.packet, source=int_to_address(flow.packet.source.version, 0))
-    return not any(drop and drop.is_certain for drop in find_drops(rules, from_any_source, flow.hooks))
+    return not any(drop and drop.is_certain for drop in find_partial_and_full_drops(rules, from_any_source, flow.hooks))
 
 
 def input_hooks(version: int, device: str) -> tuple[HookPoint, ...]:

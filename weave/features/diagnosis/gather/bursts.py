@@ -19,7 +19,7 @@ from struct import Struct
 import trio
 
 from weave.addresses import IPAddress
-from weave.features.diagnosis.facts import BurstResult
+from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.gather.probes import build_echo_request
 from weave.system.sockets import set_buffer_size
 
@@ -77,7 +77,7 @@ class EchoBurst:
         self._burst = max(MIN_BURST, min(BURST, BURSTS // len(targets)))
         self._targets = {str(address): _PingTarget(address) for address in targets[:MAX_TARGETS]}
 
-    async def measure(self) -> dict[IPAddress, BurstResult]:
+    async def measure(self) -> dict[IPAddress, ProbeBurstResult]:
         """Send all probes and return the quality of the path to each target."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive_replies)
@@ -137,7 +137,7 @@ class EchoBurst:
         if all(len(target.reply_times) == SMALL + LARGE + self._burst for target in self._targets.values()):
             self._all_replied.set()
 
-    def _summarise_target(self, target: _PingTarget) -> BurstResult:
+    def _summarise_target(self, target: _PingTarget) -> ProbeBurstResult:
         small, large, burst = (
             sorted(number for number in target.reply_times if first <= number < first + count)
             for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._burst))
@@ -146,7 +146,7 @@ class EchoBurst:
         gaps = sorted(target.reply_times[later] - target.reply_times[sooner] for sooner, later in pairwise(burst))
         median = gaps[len(gaps) // 2] if len(gaps) >= self._burst // 2 else 0.0
         rate = 8 * (self._size + HEADERS[target.address.version]) / median if median > 0 else 0.0
-        return BurstResult(
+        return ProbeBurstResult(
             SMALL,
             len(small),
             LARGE,

@@ -51,16 +51,16 @@ class PacketCounter:
         """Start counting. `devices` has the interface of each capture point; the name "" means all interfaces."""
         self._probe = probe
         self.answers: dict[int, str] = {}
-        """After `count_hops`: the outcome of each probe whose reply was captured, by mark. A TCP reset is `refused`."""
+        """After `counts_per_hop`: the outcome of each answered probe, by mark. A TCP reset is `refused`."""
         self._sockets: dict[CapturePoint, socket.socket] = {}
         for point, device in devices.items():
             with suppress(OSError):  # the device does not exist
                 self._sockets[point] = _open_packet_socket(device, probe)
 
-    def count_hops(self, host: str) -> list[Hop]:
+    def counts_per_hop(self, host: str) -> list[Hop]:
         """Return the counts of each interface of `host`, in order. Omit the HTTP proxy unless it answered a probe."""
         hops = [self._count_frames(host, point) for point in self._sockets]
-        return [hop for hop in hops if hop.point != HTTP_PROXY_PORT or (hop.probe_count and hop.reply_count)]
+        return [hop for hop in hops if hop.capture_point != HTTP_PROXY_PORT or (hop.probe_count and hop.reply_count)]
 
     def close(self) -> None:
         """Stop counting. Closing a packet socket blocks for an RCU grace period, so a thread closes the sockets."""

@@ -13,10 +13,10 @@ from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.facts import (
     BridgePort,
-    HostNetwork,
+    HostNetnsFacts,
     InterfaceState,
     Listener,
-    NamespaceState,
+    NetnsPathFacts,
     PermanentNeighbour,
     RouteLookup,
 )
@@ -63,13 +63,13 @@ _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 def read_namespace_state(
     destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
-) -> NamespaceState:
+) -> NetnsPathFacts:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
         route = query_route(
             netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
         )
-        return NamespaceState(
+        return NetnsPathFacts(
             route,
             read_ruleset() if reads_rules else ListedRuleset(),
             read_listeners() if reads_sockets else (),
@@ -127,7 +127,7 @@ def read_host_network(
     external: IPAddress | None = None,
     *,
     reads_rules: bool = True,
-) -> HostNetwork:
+) -> HostNetnsFacts:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
     with Netlink() as netlink:
         links = inspection.links(netlink)
@@ -140,7 +140,7 @@ def read_host_network(
             for link in links
             if link.kind == "bridge" and link.index != index
         }
-        return HostNetwork(
+        return HostNetnsFacts(
             read_ruleset() if reads_rules else ListedRuleset(),
             read_sysctls(names),
             {link.name: _parse_bridge_port(link) for link in links if index and link.master == index},

@@ -109,7 +109,7 @@ def _send_arp(
     return {address: tuple(sorted(macs)) for address, macs in replies.items()}
 
 
-def read_loss_causes(
+def read_tc_and_xfrm_state(
     hosts: Collection[IPAddress], devices: Collection[str] = (), addresses: Collection[IPAddress] = ()
 ) -> TcAndXfrmState:
     """Return the tc filters, qdiscs and IPsec policies on the routes to `hosts`, on `devices` and for `addresses`."""

@@ -35,7 +35,7 @@ _NO_ENDPOINT = Endpoint("", "", "", (), "", "", False, {})
 class TraceEndpoint:
     """The source or destination of a trace: one address of one interface."""
 
-    arg: str
+    user_argument: str
     address: IPAddress
     record: Endpoint | None
     """The container or host endpoint with this address; None if there is no such endpoint."""
@@ -74,7 +74,7 @@ class TraceEndpoint:
         """Return the display name for messages."""
         if self.is_host:
             return self.host
-        return self.arg if self.record or self.virtual_server else str(self.address)
+        return self.user_argument if self.record or self.virtual_server else str(self.address)
 
     @property
     def peer(self) -> str:
@@ -85,7 +85,7 @@ class TraceEndpoint:
         """Render the endpoint for the API."""
         record = self.record or _NO_ENDPOINT
         return {
-            "Word": self.arg,
+            "Word": self.user_argument,
             "Address": str(self.address),
             "ContainerID": record.container_id,
             "Interface": record.interface,
@@ -97,7 +97,7 @@ class TraceEndpoint:
 
 def find_endpoints(status: RouterStatus, source: str, destination: str) -> tuple[TraceEndpoint, TraceEndpoint]:
     """Resolve source and destination. Raise `LocalError` if no address pair is usable or the source is unknown."""
-    return _choose_pairs(_find_senders(status, source), _find_matching_endpoints(status, destination))[0]
+    return _choose_pairs(_find_source_endpoints(status, source), _find_matching_endpoints(status, destination))[0]
 
 
 def find_endpoint_pairs(
@@ -128,10 +128,10 @@ def find_endpoint_pairs(
             f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
             "service or a VIP"
         )
-    return _choose_pairs(senders if is_external_client else _find_senders(status, source), receivers)
+    return _choose_pairs(senders if is_external_client else _find_source_endpoints(status, source), receivers)
 
 
-def _find_senders(status: RouterStatus, source: str) -> list[TraceEndpoint]:
+def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpoint]:
     if not (
         senders := [endpoint for endpoint in _find_matching_endpoints(status, source) if endpoint.record is not None]
     ):
@@ -153,7 +153,7 @@ def _choose_pairs(
         if src.address.version == dst.address.version and src.address != dst.address
     ]
     if not pairs:
-        names = f"{senders[0].arg} and {receivers[0].arg}"
+        names = f"{senders[0].user_argument} and {receivers[0].user_argument}"
         if {endpoint.address for endpoint in senders} & {endpoint.address for endpoint in receivers}:
             raise LocalError(f"{names} are the same endpoint; specify two different endpoints")
         raise LocalError(f"{names} have no address family in common, so they cannot communicate")

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.findings import Finding
-from weave.features.diagnosis.facts import HostNetwork, RouteLookup
+from weave.features.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, bridge_port_findings
 from weave.features.diagnosis.firewall.evaluator import (
     HookPoint,
@@ -107,7 +107,7 @@ def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
 # -- through the host -------------------------------------------------------------------------------------------------
 
 
-def _bridged_flows(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
+def _bridged_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that traverse this host's bridge."""
     iif_port = path.bridge if path.kernel.container_link is None else path.kernel.container_link.host_interface
     oif_port, version = path.kernel.egress_bridge_port, path.src.address.version
@@ -144,7 +144,7 @@ def _bridged_flows(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]
 def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
     """Yield the simulated packets between an external address and this host, or a container behind this host."""
     flow, version, bridge = path.flow, path.src.address.version, path.bridge
-    outbound = replace(path.packet, source=flow.forwarded_ip or path.src.address, is_masqueraded=True)
+    outbound = replace(path.packet, source=flow.forwarded_container_ip or path.src.address, is_masqueraded=True)
     if flow.frontend is not None:
         request = TracedPacket(flow.protocol, flow.frontend[1], path.dst.address, flow.frontend[0])
         before_dnat = (
@@ -153,14 +153,14 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
         )
         yield RequiredFlow(
             request,
-            before_dnat if flow.forwarded_ip else input_hooks(version, uplink),
+            before_dnat if flow.forwarded_container_ip else input_hooks(version, uplink),
             f"{request.display_name} to {request.destination}",
             iif=uplink,
             has_non_container_source=True,
         )
-    elif flow.forwarded_ip is not None:
+    elif flow.forwarded_container_ip is not None:
         hooks = (HookPoint(IP[version], "postrouting", oif=uplink, below_priority=priority_of(EGRESS, "snat_egress")),)
-        yield RequiredFlow(outbound, hooks, f"{outbound.display_name} from {flow.forwarded_ip}", oif=uplink)
+        yield RequiredFlow(outbound, hooks, f"{outbound.display_name} from {flow.forwarded_container_ip}", oif=uplink)
     if uplink == "lo" and not path.src.is_host:
         yield RequiredFlow(
             path.packet,
@@ -168,7 +168,7 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
             f"{outbound.display_name} from {path.src.display_name}",
             iif=bridge,
         )
-    elif flow.forwarded_ip or not path.src.is_host or (flow.is_return_path and not flow.frontend):
+    elif flow.forwarded_container_ip or not path.src.is_host or (flow.is_return_path and not flow.frontend):
         for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply, uplink, bridge)):
             yield RequiredFlow(
                 packet,
@@ -181,7 +181,7 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
             )
 
 
-def _bridge_port_steps(path: TracePath, host: HostNetwork) -> Iterator[Finding]:
+def _bridge_port_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
     """Yield a step for each bridge port on the packet's path that is isolated, down or blocked."""
     if path.kernel.container_link is not None and not path.is_interface_down:
         for name, endpoint in (
@@ -198,7 +198,7 @@ def _bridge_port_steps(path: TracePath, host: HostNetwork) -> Iterator[Finding]:
 # -- between the hosts ------------------------------------------------------------------------------------------------
 
 
-def _underlay_flows(path: TracePath, host: HostNetwork) -> Iterator[RequiredFlow]:
+def _underlay_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFlow]:
     """Yield the outbound and inbound UDP flows of the tunnel to the remote host."""
     if path.link is not None and (underlay_ip := underlay_ip_of(path.status, path.dst)) is not None:
         yield from tunnel_flows(

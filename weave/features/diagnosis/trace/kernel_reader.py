@@ -19,7 +19,7 @@ from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.facts import (
     ContainerFacts,
-    HostNetwork,
+    HostNetnsFacts,
     InterfaceState,
     ProcessFacts,
     TcAndXfrmState,
@@ -30,11 +30,11 @@ from weave.features.diagnosis.findings.names import ResolvConf
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.names import find_resolver_files
 from weave.features.diagnosis.gather.process import find_process
-from weave.features.diagnosis.gather.underlay import read_loss_causes
+from weave.features.diagnosis.gather.underlay import read_tc_and_xfrm_state
 from weave.features.diagnosis.results import CapturePoint
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to, underlay_ip_of
-from weave.features.diagnosis.trace.path import Flow, KernelState
+from weave.features.diagnosis.trace.path import Flow, PathKernelState
 from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 
@@ -54,7 +54,7 @@ class KernelReader:
         self._containers = containers
         self._status = status
 
-    async def read_path_state(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> KernelState:
+    async def read_path_state(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> PathKernelState:
         """Return the kernel state that affects packets between two endpoints."""
         entries = None if dst.record is None else await self._datapath.next_hop(dst.address, dst.record.mac)
         device = "" if entries is None or entries.device is None else entries.device
@@ -73,18 +73,18 @@ class KernelReader:
                     0 if flow.is_return_path else flow.port,
                     # A client's rules may exempt the probes, which come from root.
                     reads_rules=not (flow.has_passed_probes and (flow.is_return_path or src.is_host)),
-                    reads_sockets=flow.needs_listener,
+                    reads_sockets=flow.requires_listening_socket,
                 ),
             )
             if not src.is_host:
                 facts = await self._read_container(src)
             if facts is not None and not flow.has_passed_probes:
                 inner_causes = await self.run_in_endpoint_netns(
-                    src, partial(read_loss_causes, (), [facts.interface], [src.address, dst.address])
+                    src, partial(read_tc_and_xfrm_state, (), [facts.interface], [src.address, dst.address])
                 )
         except WeaveError as exc:
             read_error = str(exc)
-        return KernelState(
+        return PathKernelState(
             inside,
             entries,
             read_error,
@@ -123,7 +123,7 @@ class KernelReader:
         underlay_ip = underlay_ip_of(self._status(), dst)
         ports, addresses = ([], []) if src.is_host else ([self.bridge_port_of(src)], [src.address])
         return await trio.to_thread.run_sync(
-            read_loss_causes, [] if underlay_ip is None else [underlay_ip], ports, addresses
+            read_tc_and_xfrm_state, [] if underlay_ip is None else [underlay_ip], ports, addresses
         )
 
     async def run_in_endpoint_netns(self, endpoint: TraceEndpoint, job: Callable[[], T]) -> T:
@@ -156,7 +156,7 @@ class KernelReader:
     def _build_container_facts(
         self, attachment: ContainerAttachment, display_name: str, inside: InterfaceState, mtus: Mapping[str, int]
     ) -> ContainerFacts:
-        port = self._datapath.host_end(attachment.container, attachment.interface)[0]
+        port = self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[0]
         return ContainerFacts(
             display_name,
             attachment.container,
@@ -172,7 +172,7 @@ class KernelReader:
         """Return the container's name for each port of the bridge."""
         names = dns_names(self._status(), self._status().name)
         return {
-            self._datapath.host_end(attachment.container, attachment.interface)[0]: container_name(
+            self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[0]: container_name(
                 attachment.container, names
             )
             for attachment in self._containers.attachments()
@@ -181,7 +181,7 @@ class KernelReader:
     def addresses_by_port(self) -> dict[str, tuple[str, frozenset[IPAddress]]]:
         """Return the assigned MAC and addresses for each port of the bridge."""
         return {
-            self._datapath.host_end(attachment.container, attachment.interface)[0]: (
+            self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[0]: (
                 attachment.mac,
                 frozenset(address.ip for address in attachment.addresses),
             )
@@ -204,7 +204,9 @@ class KernelReader:
     def bridge_port_of(self, endpoint: TraceEndpoint) -> str:
         """Return the bridge port of a local endpoint. For the host itself, return the bridge."""
         return (
-            self._status().bridge.name if endpoint.is_host else self._datapath.host_end(*_attachment_key(endpoint))[0]
+            self._status().bridge.name
+            if endpoint.is_host
+            else self._datapath.host_veth_name_and_mac(*_attachment_key(endpoint))[0]
         )
 
     def capture_point(self, endpoint: TraceEndpoint) -> dict[CapturePoint, str]:
@@ -237,12 +239,12 @@ class KernelReader:
             None,
         )
 
-    async def _read_host_network(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> HostNetwork | None:
+    async def _read_host_network(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> HostNetnsFacts | None:
         status = self._status()
         job = partial(
             kernel.read_host_network,
             status.bridge.name,
-            flow.forwarded_ip if src.is_host else src.address,
+            flow.forwarded_container_ip if src.is_host else src.address,
             underlay_ip_of(status, dst),
             dst.address if dst.record is None else None,
             reads_rules=not flow.has_passed_probes,

@@ -3,7 +3,7 @@
     request   "f": source IP; "t": destination IP; "p": protocol; "n": port; "c": whether the user chose the port;
               "b": whether this is the return path; "r": whether to repair first; "w": the user's names for both ends;
               "d": whether to resolve the destination's name; "h": whether all probes have passed;
-              "k": `Flow.forwarded_ip` or nil; "e": `Flow.frontend` as [IP, port] or nil
+              "k": `Flow.forwarded_container_ip` or nil; "e": `Flow.frontend` as [IP, port] or nil
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
               "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
 
@@ -21,7 +21,7 @@ from weave.api.findings import OK, ContainerRef, Finding
 from weave.api.legacy_text import HOP_LABELS, add_finding_code, parse_finding_text, parse_hop_label, parse_step_text
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
-from weave.features.diagnosis.facts import SharedSettings
+from weave.features.diagnosis.facts import ComparedRouterSettings
 from weave.features.diagnosis.results import CapturePoint, Hop, ProbeResult
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow
 from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, expect_list, expect_str
@@ -64,9 +64,9 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
         "c": flow.is_explicit_port,
         "b": flow.is_return_path,
         "r": flow.reconciles_before_report,
-        "d": flow.resolves_name,
+        "d": flow.includes_dns_lookup,
         "h": flow.has_passed_probes,
-        "k": flow.forwarded_ip.packed if flow.forwarded_ip else None,
+        "k": flow.forwarded_container_ip.packed if flow.forwarded_container_ip else None,
         "e": frontend and [frontend[0].packed, frontend[1]],
         "w": [arg[:MAX_TEXT] for arg in request.args],
     }
@@ -237,7 +237,7 @@ def _decode_probe_result(value: object, fields: object, code: str) -> ProbeResul
     )
 
 
-def encode_settings(settings: SharedSettings) -> Mapping[str, Plain]:
+def encode_settings(settings: ComparedRouterSettings) -> Mapping[str, Plain]:
     """Encode settings. "i": `[VXLAN port, DNS domain, MACs]`; "m": all NICs' MACs; "r": default routes' IP versions."""
     return {
         "i": [settings.vxlan_port, settings.dns_domain, list(settings.underlay_macs[:MAX_MACS])],
@@ -246,7 +246,7 @@ def encode_settings(settings: SharedSettings) -> Mapping[str, Plain]:
     }
 
 
-def decode_settings(body: Mapping[str, object]) -> SharedSettings | None:
+def decode_settings(body: Mapping[str, object]) -> ComparedRouterSettings | None:
     """Decode the settings of another host; None if its version does not send them."""
     if body.get("i") is None:
         return None
@@ -256,7 +256,7 @@ def decode_settings(body: Mapping[str, object]) -> SharedSettings | None:
         default_routes = frozenset(
             expect_int(version, "an IP version") for version in expect_list(body["r"], "IP versions", max_len=2)
         )
-    return SharedSettings(
+    return ComparedRouterSettings(
         expect_int(port, "a port", high=MAX_PORT),
         expect_str(domain, "a domain"),
         _decode_macs(macs, MAX_MACS),
@@ -280,7 +280,7 @@ def decode_ports(value: object) -> list[tuple[str, int]]:
 
 def encode_hop_counters(hop: Hop) -> list[Plain]:
     """Encode the counters of one interface: `[interface, probes, replies]`."""
-    return [HOP_LABELS[hop.point.kind] + hop.point.name, hop.probe_count, hop.reply_count]
+    return [HOP_LABELS[hop.capture_point.kind] + hop.capture_point.name, hop.probe_count, hop.reply_count]
 
 
 def decode_hop(value: object) -> Hop:

@@ -9,8 +9,8 @@ from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.features.diagnosis.facts import (
     ContainerFacts,
-    HostNetwork,
-    NamespaceState,
+    HostNetnsFacts,
+    NetnsPathFacts,
     ProcessFacts,
     TcAndXfrmState,
     nsenter_prefix,
@@ -43,11 +43,11 @@ class Flow:
     """The trace follows the return path, so the server is on this host."""
     reconciles_before_report: bool = False
     """The router reconciles the kernel state before it reports a broken step."""
-    resolves_name: bool = True
+    includes_dns_lookup: bool = True
     """The source also resolves the name of the destination."""
     has_passed_probes: bool = False
     """All probes have passed, so the trace skips what is slow to read: most firewalls, tc filters, qdiscs and IPsec."""
-    forwarded_ip: IPAddress | None = None
+    forwarded_container_ip: IPAddress | None = None
     """The container whose packets the traced host forwards, as the owner of a VIP or an egress IP."""
     frontend: tuple[IPAddress, int] | None = None
     """The address and port at which the request reaches the traced host from the LAN: a VIP, or the host's own IP."""
@@ -58,12 +58,12 @@ class Flow:
         return f"{self.protocol}/{self.port}" if self.port else self.protocol
 
     @property
-    def needs_listener(self) -> bool:
+    def requires_listening_socket(self) -> bool:
         """Return whether the local endpoint of the trace must listen on the port. Listing sockets is slow."""
         return self.is_return_path and self.is_explicit_port and self.port > 0
 
     @property
-    def transport(self) -> str:
+    def probe_protocol(self) -> str:
         """Return the protocol of the probes. An SCTP path is probed with ICMP."""
         return self.protocol if self.protocol in ("tcp", "udp") else "icmp"
 
@@ -104,7 +104,7 @@ def gateway_trace_directions(
     if endpoint is None or not is_external(status, dst):
         return []
     if rule:
-        return [(endpoint, dst, replace(flow, forwarded_ip=src.address))]
+        return [(endpoint, dst, replace(flow, forwarded_container_ip=src.address))]
     sources = [
         address for address, name in hosts.items() if name == src.host != endpoint.host
     ]  # the host masquerades `src`
@@ -120,7 +120,7 @@ def gateway_trace_directions(
 
 
 @dataclass(frozen=True, slots=True)
-class KernelState:
+class PathKernelState:
     """The kernel state of this host that affects one direction of a trace."""
 
     container_link: ContainerLinkState | None
@@ -132,9 +132,9 @@ class KernelState:
     """The policy controller has admitted the container's addresses, or there is no controller."""
     routes_subnets: bool = False
     """This host routes packets between subnets (`--route-subnets`)."""
-    netns: NamespaceState | None = None
+    netns: NetnsPathFacts | None = None
     """The state of the sender's network namespace; None if it could not be read."""
-    host: HostNetwork | None = None
+    host: HostNetnsFacts | None = None
     egress_bridge_port: str = ""
     """The bridge port by which the packet leaves this host, or reaches the other container."""
     vxlan_port: int = VXLAN_PORT
@@ -155,7 +155,7 @@ class TracePath:
     """One direction of a trace, from the local endpoint `src` to the endpoint `dst`."""
 
     status: RouterStatus
-    kernel: KernelState
+    kernel: PathKernelState
     src: TraceEndpoint
     dst: TraceEndpoint
     flow: Flow = ANY_FLOW

@@ -76,7 +76,7 @@ class NpcClient:
             return isinstance(exc, NotRunning)
         return read_process(pid).state in ("T", "t")
 
-    async def findings(self) -> list[Finding]:
+    async def list_policy_findings(self) -> list[Finding]:
         """Return the unmatched selectors, or a warning if weave-npc runs but does not respond."""
         is_running = await trio.to_thread.run_sync(_has_policy_rules) and not await self.is_stopped()
         if is_running and await self._query("status") is None:

@@ -8,7 +8,7 @@ from weave.addresses import ip_interface
 from weave.api import codes
 from weave.api.clusters import joined_cluster_trace_step
 from weave.api.findings import BROKEN, WARNING, Finding
-from weave.features.diagnosis.facts import HostNetwork, RouteLookup
+from weave.features.diagnosis.facts import HostNetnsFacts, RouteLookup
 from weave.features.diagnosis.findings.host import forwarding_findings, hosts_by_underlay_ip, peer_route_findings
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.status import EgressIp
@@ -32,7 +32,7 @@ def route_steps(path: TracePath) -> Iterator[Finding]:
         host is not None
         and lookup is not None
         and path.dst.record is None
-        and (path.flow.forwarded_ip or lookup.gateway in path.bridge_addresses)
+        and (path.flow.forwarded_container_ip or lookup.gateway in path.bridge_addresses)
     ):
         yield from _egress_steps(path, host)
 
@@ -97,7 +97,7 @@ def _ttl_steps(path: TracePath, lookup: RouteLookup) -> Iterator[Finding]:
         yield codes.TTL_TOO_LOW.finding(container=path.src.display_name, gateway=lookup.gateway)
 
 
-def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[Finding]:
+def _egress_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
     """Yield the steps that check IP forwarding between this host and an external address."""
     address, route = path.dst.address, host.egress_route
     if route is not None and route.device == "lo":
@@ -108,9 +108,9 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[Finding]:
         yield replace(disabled[0], subject="forward")
     elif route is not None and not route.device:
         packets = "replies" if path.flow.is_return_path else "packets"
-        sender = path.flow.forwarded_ip or path.src.display_name
+        sender = path.flow.forwarded_container_ip or path.src.display_name
         if route.errno == errno.EXDEV:
-            source = path.flow.forwarded_ip or path.src.address
+            source = path.flow.forwarded_container_ip or path.src.address
             yield codes.REVERSE_PATH_FILTER.finding(
                 packets=packets, sender=sender, address=address, error=route.error, source=source
             )
@@ -122,7 +122,7 @@ def _egress_steps(path: TracePath, host: HostNetwork) -> Iterator[Finding]:
         yield _host_route_step(path, host, route)
 
 
-def _host_route_step(path: TracePath, host: HostNetwork, route: RouteLookup) -> Finding:
+def _host_route_step(path: TracePath, host: HostNetnsFacts, route: RouteLookup) -> Finding:
     """Return the step for the interface through which the host routes packets to an external address."""
     address, device = path.dst.address, route.device
     if device in host.dead_devices:

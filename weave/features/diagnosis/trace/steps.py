@@ -14,7 +14,7 @@ from weave.addresses import ip_network
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCode
-from weave.features.diagnosis.facts import HostFacts, NamespaceState
+from weave.features.diagnosis.facts import HostFacts, NetnsPathFacts
 from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_listener_finding
 from weave.features.diagnosis.findings.host import process_and_disk_findings
 from weave.features.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, unanswered_link_finding
@@ -51,7 +51,7 @@ def trace_steps(path: TracePath) -> Iterator[Finding]:
             )
     yield from packet_filter_steps(path)
     yield from _loss_cause_steps(path)
-    if kernel.netns is not None and path.flow.needs_listener:
+    if kernel.netns is not None and path.flow.requires_listening_socket:
         yield _listener_step(path, kernel.netns)
 
 
@@ -83,12 +83,12 @@ def _container_steps(path: TracePath) -> Iterator[Finding]:
     elif inside is None:
         yield codes.INTERFACE_MISSING.finding(interface=name, source=src.display_name, container_id=container_id)
     else:
-        yield from list(_interface_faults(path, inside)) or [
+        yield from list(_interface_misconfiguration_steps(path, inside)) or [
             codes.INTERFACE_OK.finding(interface=name, address=src.address, mac=inside.mac, actual_mtu=inside.mtu)
         ]
 
 
-def _interface_faults(path: TracePath, inside: ContainerLinkState) -> Iterator[Finding]:
+def _interface_misconfiguration_steps(path: TracePath, inside: ContainerLinkState) -> Iterator[Finding]:
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
     kernel, mtu = path.kernel, path.status.bridge.mtu
     if not inside.on_bridge:
@@ -189,7 +189,7 @@ def _summarise_link(link: Link) -> str:
     return f"{link.mode} {towards}, MTU {link.mtu}{rtt}{loss}{reason}"
 
 
-def _listener_step(path: TracePath, netns: NamespaceState) -> Finding:
+def _listener_step(path: TracePath, netns: NetnsPathFacts) -> Finding:
     flow, display_name = path.flow, path.src.display_name
     listeners = [
         listener for listener in netns.listeners if (listener.protocol, listener.port) == (flow.protocol, flow.port)

@@ -77,7 +77,7 @@ class Tracer:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
         assert src.record is not None
         peer, nickname = src.record.peer, src.record.nickname
-        request = TraceRequest(src.address, dst.address, flow, (src.arg, dst.arg))
+        request = TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         steps = (
             await self._trace_locally(status, src, dst, flow)
             if src.is_local
@@ -118,7 +118,7 @@ class Tracer:
     async def _respond(self, request: Body) -> Mapping[str, Plain]:
         decoded = decode_request(request)
         if not (decoded.flow.has_passed_probes and endpoint_at(self._status(), decoded.source).is_local):
-            self._status.expire()  # a stale report must not become a finding
+            self._status.invalidate()  # a stale report must not become a finding
         status = self._status()
         src = endpoint_at(status, decoded.source, decoded.args[0])
         dst = endpoint_at(status, decoded.destination, decoded.args[1])

@@ -26,7 +26,7 @@ from weave.controllers.networks.registry import NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
 from weave.controllers.networks.subnet_allocator import build_overlap_error
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.docker.daemon import Daemon, ListedContainer, ListedNetwork, read_network
+from weave.features.docker.daemon import DockerDaemon, ListedContainer, ListedNetwork, read_network
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.logs import fields
@@ -60,7 +60,7 @@ class _NetworkRecreation:
 class NetworkProvisioner:
     """Validates new networks, and recreates a network that needs a different subnet."""
 
-    def __init__(self, daemon: Daemon, networks: Networks) -> None:
+    def __init__(self, daemon: DockerDaemon, networks: Networks) -> None:
         self._daemon = daemon
         self._registry = networks.registry
         self._subnets = networks.subnets

@@ -45,7 +45,7 @@ def rename_interface(mac: str, name: str) -> None:
         if link is None or find_link(inside, name) is not None:
             return
         try:
-            inside.run([messages.rename(link.index, name)], f"rename {link.name} to {name}")
+            inside.run([messages.rename_link(link.index, name)], f"rename {link.name} to {name}")
         except NetlinkFailure as exc:
             if exc.code != errno.EBUSY:
                 raise

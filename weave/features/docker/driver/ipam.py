@@ -35,7 +35,7 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.controller import Networks
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
-from weave.features.docker.daemon import Daemon, ListedContainer
+from weave.features.docker.daemon import DockerDaemon, ListedContainer
 from weave.features.docker.driver.protocol import Request
 from weave.logs import fields
 
@@ -55,7 +55,7 @@ DEFERRED = "Docker is still starting; weave starts this container with its previ
 
 
 @dataclass(frozen=True, slots=True)
-class StartingContainer:
+class StartingContainerIpConfig:
     """Address settings for the container that Docker is starting, such as the container's previous address."""
 
     previous_address: IPAddress | None
@@ -76,7 +76,7 @@ class DockerIpamDriver:
         *,
         address_manager: AddressManager,
         networks: Networks,
-        daemon: Daemon,
+        daemon: DockerDaemon,
         in_use: Callable[[], Collection[IPAddress]] = tuple,
     ) -> None:
         """`in_use` returns the addresses of attached containers."""
@@ -177,7 +177,7 @@ class DockerIpamDriver:
             return None
         return await self._previous.claim_address(_new_provisional_owner(), previous_address, subnet)
 
-    async def _identify_starting_container(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainer:
+    async def _identify_starting_container(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
         """Identify the container for which Docker requests an address."""
         used = {*self._in_use(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
@@ -192,7 +192,7 @@ class DockerIpamDriver:
             if len(last) > 1 and not is_static and not self._daemon.is_serving():
                 raise LocalError(DEFERRED)
             uses_host_prefix = is_common and any(len(addresses) > 1 for addresses in self._previous.reserved.values())
-            return StartingContainer(
+            return StartingContainerIpConfig(
                 next(iter(last.values())) if len(last) == 1 else last.get(self._expected), uses_host_prefix
             )
         await self.sync_containers(containers)
@@ -205,7 +205,7 @@ class DockerIpamDriver:
             await self._daemon.find_starting_containers(candidates) if candidates else set()
         )
         name = next(iter(starting)) if len(starting) == 1 else ""
-        return StartingContainer(last.get(name), bool(starting & several))
+        return StartingContainerIpConfig(last.get(name), bool(starting & several))
 
     async def release_address(self, request: Request) -> Mapping[str, object]:
         """Release a container's IP if Docker never called `Join`. Otherwise `Leave` releases the IP."""

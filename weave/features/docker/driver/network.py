@@ -28,14 +28,14 @@ from weave.controllers.networks.controller import Networks
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
-from weave.features.docker.daemon import Daemon
+from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.protocol import Handler, Request
-from weave.features.docker.driver.sandboxes import Sandboxes, policy_labels
-from weave.features.docker.engine import JoiningContainer
+from weave.features.docker.driver.sandboxes import SandboxTracker, policy_labels
+from weave.features.docker.engine import ConnectingContainer
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import NETWORK, DockerNames
 from weave.labels import LABELS_UNKNOWN
@@ -79,7 +79,7 @@ class DockerDriver:
         self,
         *,
         local_peer: PeerName,
-        daemon: Daemon,
+        daemon: DockerDaemon,
         address_manager: AddressManager,
         containers: Containers,
         datapath: Datapath,
@@ -103,7 +103,7 @@ class DockerDriver:
         self._gateways = gateways
         self._endpoints: dict[str, DockerEndpoint] = {}
         """The created endpoints by id, until Docker deletes them."""
-        self._sandboxes = Sandboxes(
+        self._sandboxes = SandboxTracker(
             daemon=daemon, containers=containers, datapath=datapath, names=names, addresses=addresses
         )
         self._nursery: trio.Nursery | None = None
@@ -298,7 +298,7 @@ class DockerDriver:
             **(self._build_gateway_fields(created.addresses) if needs_gateway else {}),
         }
 
-    def _recover_endpoint(self, joining: JoiningContainer | None) -> DockerEndpoint:
+    def _recover_endpoint(self, joining: ConnectingContainer | None) -> DockerEndpoint:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""
         if joining is None:
             raise EnvironmentFailure(

@@ -24,10 +24,10 @@ from weave.api.services import LABEL as SERVICE_LABEL
 from weave.controllers.containers.leases import read_netns_identity
 from weave.controllers.containers.lifecycle import Containers
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.docker.daemon import Daemon, ListedContainer
+from weave.features.docker.daemon import DockerDaemon, ListedContainer
 from weave.features.docker.driver import interface_names
 from weave.features.docker.driver.ipam import DockerIpamDriver
-from weave.features.docker.engine import START_DEADLINE_S, JoiningContainer
+from weave.features.docker.engine import START_DEADLINE_S, ConnectingContainer
 from weave.features.docker.names import DockerNames
 from weave.labels import is_label_key, is_label_value
 from weave.logs import fields
@@ -66,13 +66,13 @@ class Sandbox:
     """The lock for temporarily removing and restoring the container's routes."""
 
 
-class Sandboxes:
+class SandboxTracker:
     """Tracks the sandboxes of the containers that Docker has started since the router started."""
 
     def __init__(
         self,
         *,
-        daemon: Daemon,
+        daemon: DockerDaemon,
         containers: Containers,
         datapath: Datapath,
         names: DockerNames,
@@ -86,7 +86,7 @@ class Sandboxes:
         self._known: dict[str, Sandbox] = {}
         """The sandboxes, by their path in Docker."""
 
-    def find_or_register(self, path: str, joining: JoiningContainer | None) -> Sandbox:
+    def find_or_register(self, path: str, joining: ConnectingContainer | None) -> Sandbox:
         """Return the sandbox (network namespace) at `path`, registering it if it is new.
 
         If Docker has not identified the container (`joining` is None), a new sandbox gets a provisional container id.
@@ -182,7 +182,7 @@ class Sandboxes:
 
     async def _identify_container(self, sandbox: Sandbox, endpoint: str) -> None:
         """Replace a container's provisional id with its real id and name, once Docker responds."""
-        await self._daemon.wait_responsive()
+        await self._daemon.wait_until_responsive()
         with trio.fail_after(START_DEADLINE_S):
             while True:
                 for container in await self._daemon.list_containers() or ():

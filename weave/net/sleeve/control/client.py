@@ -25,13 +25,13 @@ from weave.net.sleeve.control.messages import (
     MacUpdate,
     Message,
     MessageReader,
-    PeerList,
+    PeerListChunk,
     ProcessInfo,
     Quit,
     SleeveStatus,
+    build_peer_list_messages,
     encode_with_length,
     macs_messages,
-    peers_messages,
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 
@@ -59,7 +59,7 @@ class SleeveConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class PreviousConfig:
+class RunningSleeveConfig:
     """The configuration that a running sleeve process received from the previous router process."""
 
     peers: tuple[PeerConfig, ...] = ()
@@ -100,7 +100,7 @@ class SleeveClient:
         desired = tuple(sorted(peers, key=lambda peer: peer.name))
         if desired != self._peers:
             self._peers = desired
-            self._send(peers_messages(desired))
+            self._send(build_peer_list_messages(desired))
         dropped = dict.fromkeys(self._macs.keys() - macs.keys(), "")
         fresh = {mac: name for mac, name in macs.items() if self._macs.get(mac) != name}
         if dropped or fresh:
@@ -116,7 +116,7 @@ class SleeveClient:
         self._config = replace(self._config, keys=replace(self._config.keys, psks=tuple(psks)))
         self._send([self._config.keys])
 
-    async def find(self) -> PreviousConfig:
+    async def find(self) -> RunningSleeveConfig:
         """Return the configuration of the running sleeve process; empty if the process is not running."""
         try:
             with trio.fail_after(limits.HELLO_DEADLINE_S):
@@ -124,7 +124,7 @@ class SleeveClient:
                 async with stream:
                     return (await self._read_greeting(stream, MessageReader()))[1]
         except (OSError, RemoteError, trio.TooSlowError, trio.BrokenResourceError):
-            return PreviousConfig()
+            return RunningSleeveConfig()
 
     async def take_over(self) -> None:
         """Configure a sleeve process that the previous router process left, even if no peer needs the sleeve."""
@@ -176,7 +176,7 @@ class SleeveClient:
             self._outbox = [
                 self._config.keys,
                 *macs_messages(self._macs, replaces_all=True),
-                *peers_messages(self._peers),
+                *build_peer_list_messages(self._peers),
             ]
             self._connected = True
             async with trio.open_nursery() as nursery:
@@ -263,7 +263,7 @@ class SleeveClient:
 
     async def _read_greeting(
         self, stream: trio.SocketStream, reader: MessageReader
-    ) -> tuple[ProcessInfo, PreviousConfig]:
+    ) -> tuple[ProcessInfo, RunningSleeveConfig]:
         peers: list[PeerConfig] = []
         macs: dict[bytes, str] = {}
         with trio.fail_after(limits.HELLO_DEADLINE_S):
@@ -273,12 +273,12 @@ class SleeveClient:
                     raise RemoteError("the sleeve process closed its control socket before reporting its version")
                 for message in reader.feed(data):
                     match message:
-                        case PeerList():
+                        case PeerListChunk():
                             peers += message.peers
                         case MacUpdate():
                             macs.update(message.macs)
                         case ProcessInfo():
-                            return message, PreviousConfig(tuple(peers), macs)
+                            return message, RunningSleeveConfig(tuple(peers), macs)
                         case Keys() | Quit() | SleeveStatus():
                             raise RemoteError("the sleeve process sent an unexpected message instead of its version")
 

@@ -52,7 +52,7 @@ class Keys:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerList:
+class PeerListChunk:
     """One chunk of the peer list; `is_last_chunk` marks the last chunk."""
 
     peers: tuple[PeerConfig, ...]
@@ -93,7 +93,7 @@ class SleeveStatus:
     """False if the sleeve forwards all frames in Python."""
 
 
-Message = Keys | PeerList | MacUpdate | Quit | ProcessInfo | SleeveStatus
+Message = Keys | PeerListChunk | MacUpdate | Quit | ProcessInfo | SleeveStatus
 
 
 class MessageReader:
@@ -122,10 +122,10 @@ def encode_with_length(message: Message) -> bytes:
     return len(body).to_bytes(PREFIX_BYTES, "little") + body
 
 
-def peers_messages(configs: Sequence[PeerConfig]) -> list[Message]:
+def build_peer_list_messages(configs: Sequence[PeerConfig]) -> list[Message]:
     """Return the messages that carry a list of peers."""
     parts = [tuple(configs[at : at + PEERS_PER_MESSAGE]) for at in range(0, len(configs), PEERS_PER_MESSAGE)] or [()]
-    return [PeerList(part, is_last_chunk=number == len(parts) - 1) for number, part in enumerate(parts)]
+    return [PeerListChunk(part, is_last_chunk=number == len(parts) - 1) for number, part in enumerate(parts)]
 
 
 def macs_messages(macs: Mapping[bytes, str], *, replaces_all: bool) -> list[Message]:
@@ -149,10 +149,10 @@ def decode(body: bytes) -> Message:
             )
         case "peers":
             rows = expect_list(values.get("peers"), "peers", max_len=PEERS_PER_MESSAGE)
-            return PeerList(tuple(map(_decode_peer, rows)), is_last_chunk=values.get("all") is True)
+            return PeerListChunk(tuple(map(_decode_peer, rows)), is_last_chunk=values.get("all") is True)
         case "macs":
             rows = expect_list(values.get("macs"), "MACs", max_len=MACS_PER_MESSAGE)
-            return MacUpdate(tuple(map(_decode_mac, rows)), replaces_all=values.get("fresh") is True)
+            return MacUpdate(tuple(map(_decode_mac_and_peer, rows)), replaces_all=values.get("fresh") is True)
         case "quit":
             return Quit()
         case "hello":
@@ -173,7 +173,7 @@ def _to_fields(message: Message) -> dict[str, Plain]:
     match message:
         case Keys(static, psks):
             return {"t": "keys", "static": static, "psks": list(psks)}
-        case PeerList(peers, is_all):
+        case PeerListChunk(peers, is_all):
             return {
                 "t": "peers",
                 "all": is_all,
@@ -237,7 +237,7 @@ def _decode_address(row: object) -> Address:
     return expect_str(host, "a host"), expect_int(port, "a port", 1, MAX_PORT)
 
 
-def _decode_mac(row: object) -> tuple[bytes, str]:
+def _decode_mac_and_peer(row: object) -> tuple[bytes, str]:
     mac, name = expect_list(row, "a MAC and its peer", size=2)
     return expect_bytes(mac, "a MAC", size=MAC_BYTES), expect_str(name, "a name")
 

@@ -4,8 +4,8 @@ The library forwards frames to and from directly reachable peers. Each such peer
 session, an address and a datagram size. Unknown MACs, handshakes, probes, losses and frames for relayed peers go to
 `Sender` and `Receiver`. A peer's first eligible frame creates its slot; `_evict_stale_peer_slots` removes stale slots.
 
-On a relay, the library also forwards fragments between two other peers. `RelayRouter` routes the first fragment, and
-the library caches that route; `_flush_stale_relay_routes` removes stale routes before the library runs again.
+On a relay, the library also forwards fragments between two other peers. `SleeveRelayRouter` routes the first fragment,
+and the library caches that route; `_flush_stale_relay_routes` removes stale routes before the library runs again.
 """
 
 import ctypes
@@ -29,7 +29,7 @@ from weave.net.sleeve.protocol.wire import (
     RELAY_HEAD,
     Address,
     DatagramType,
-    relay_of,
+    relay_name_of,
 )
 
 log = logging.getLogger("weave.sleeve")
@@ -275,7 +275,7 @@ class FastPath:
         return True
 
     def _flush_stale_relay_routes(self, now: float) -> None:
-        """Flush the route cache if it has expired, or if `RelayRouter` no longer chooses one of its routes."""
+        """Flush the route cache if it has expired, or if `SleeveRelayRouter` no longer chooses one of its routes."""
         if self._routes and (
             now >= self._routes_until
             or any(
@@ -291,7 +291,12 @@ class FastPath:
     def _peer_slot_for(self, peer: Peer) -> _PeerSlot | None:
         """Return a peer's fast-path cache entry. Create the entry if the peer is reached without a relay."""
         peer_slot = self._peer_slots.get(peer)
-        if peer_slot is not None or peer.current is None or peer.address is None or relay_of(peer.address) is not None:
+        if (
+            peer_slot is not None
+            or peer.current is None
+            or peer.address is None
+            or relay_name_of(peer.address) is not None
+        ):
             return peer_slot
         destination = self._sockets.destination(peer.address)
         if destination is None:

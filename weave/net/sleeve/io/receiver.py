@@ -2,7 +2,7 @@
 
 The fragments of a frame batch usually arrive in order, so the batch is decrypted in place. Only the first and the last
 fragment header are checked, because a wrong fragment between them makes authentication fail. Out-of-order fragments,
-and batches that fail authentication, go through `Reassembly` one fragment at a time.
+and batches that fail authentication, go through `BatchReassembler` one fragment at a time.
 """
 
 import os

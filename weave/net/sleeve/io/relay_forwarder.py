@@ -20,7 +20,7 @@ from weave.net.sleeve.io.udp import UdpSockets
 from weave.net.sleeve.path_quality import FAR
 from weave.net.sleeve.peer import ReceiveState
 from weave.net.sleeve.protocol.session import batch_header
-from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, Address, DatagramType, relay_of
+from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, Address, DatagramType, relay_name_of
 
 _FRAGMENT = int(DatagramType.DATA)
 _RELAYED = int(DatagramType.RELAYED)
@@ -107,7 +107,7 @@ class RelayForwarder:
         )
         if where is None:
             return True
-        if relay_of(where) is None:
+        if relay_name_of(where) is None:
             return self._forward(first, count, last_bytes, relay_header[_HOPS], where)
         return self._reassemble(first, count, last_bytes, where, now)
 

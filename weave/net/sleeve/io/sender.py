@@ -16,7 +16,7 @@ from weave.net.sleeve import limits
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import RetransmitBatches, SendQueuedBatches
 from weave.net.sleeve.io.buffers import BatchSendBuffer, RelaySender
-from weave.net.sleeve.io.udp import Destination, UdpSockets
+from weave.net.sleeve.io.udp import UdpDestination, UdpSockets
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import is_cluster_local_batch
 from weave.net.sleeve.protocol.session import DATA, NONCE, SleeveSession
@@ -28,7 +28,7 @@ from weave.net.sleeve.protocol.wire import (
     TAG_BYTES,
     Address,
     DatagramType,
-    relay_of,
+    relay_name_of,
 )
 
 _MAC_AT = RECORD_HEAD + limits.TAP_HEADER
@@ -155,7 +155,9 @@ class Sender:
         header = _header(_FRAGMENT, 1, 0, receiver, counter)
         return [datagram for datagram in self._sent_datagrams if datagram.startswith(header)]
 
-    def _retransmit(self, slot: BatchSendBuffer, missing: int, relay_header: bytes, destination: Destination) -> None:
+    def _retransmit(
+        self, slot: BatchSendBuffer, missing: int, relay_header: bytes, destination: UdpDestination
+    ) -> None:
         if not missing:
             self._send_batch_buffer(slot, relay_header, destination)
             return
@@ -163,9 +165,9 @@ class Sender:
             if missing >> index & 1:
                 destination.send(relay_header + slot.fragment(index))
 
-    def _route(self, peer: Peer, address: Address) -> tuple[bytes, Destination | None]:
+    def _route(self, peer: Peer, address: Address) -> tuple[bytes, UdpDestination | None]:
         """Return the relay header (if any) and the UDP destination for a peer; None if the peer is unreachable."""
-        relay = relay_of(address)
+        relay = relay_name_of(address)
         relay_header = b""
         if relay is not None:
             through = self._core.relaying.route_via(relay, peer)
@@ -194,7 +196,7 @@ class Sender:
         destination = self._destinations.get(address)
         if destination is None:
             relay_header, destination = self._route(peer, address)
-            if destination is None and relay_of(address) is None:
+            if destination is None and relay_name_of(address) is None:
                 self.counters["frames for addresses of another family"] += 1
                 return
         peer.sent += len(plaintext)
@@ -206,7 +208,7 @@ class Sender:
             self._core.schedule_timer(peer, now)
 
     def _send_unfragmented(
-        self, session: SleeveSession, plaintext: memoryview, relay_header: bytes, destination: Destination | None
+        self, session: SleeveSession, plaintext: memoryview, relay_header: bytes, destination: UdpDestination | None
     ) -> None:
         counter = session.next_counter()
         header = _header(_FRAGMENT, 1, 0, session.remote, counter)
@@ -221,7 +223,7 @@ class Sender:
         session: SleeveSession,
         plaintext: memoryview,
         relay_header: bytes,
-        destination: Destination | None,
+        destination: UdpDestination | None,
         now: float,
     ) -> None:
         counter = session.next_counter()
@@ -236,7 +238,7 @@ class Sender:
         if destination is not None and (error := self._send_batch_buffer(slot, relay_header, destination)):
             self.record_send_error(peer, error, now)
 
-    def _send_batch_buffer(self, slot: BatchSendBuffer, relay_header: bytes, destination: Destination) -> int:
+    def _send_batch_buffer(self, slot: BatchSendBuffer, relay_header: bytes, destination: UdpDestination) -> int:
         if relay_header:
             return self._relay_sender.send(slot, relay_header, destination.descriptor, destination.socket_address)
         return slot.send(destination.descriptor, destination.socket_address)

@@ -12,7 +12,7 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
-from weave.net.sleeve.protocol.wire import Address, host_ip, relay_of
+from weave.net.sleeve.protocol.wire import Address, host_ip, relay_name_of
 from weave.system.sockets import set_buffer_size
 
 log = logging.getLogger("weave.sleeve")
@@ -24,7 +24,7 @@ _DESTINATIONS_KEPT = 4096
 _NAME_BYTES: dict[int, int] = {socket.AF_INET: 16, socket.AF_INET6: 28}
 
 
-class Destination:
+class UdpDestination:
     """A remote address in the forms that the send calls need."""
 
     __slots__ = ("_address", "_sock", "descriptor", "socket_address")
@@ -63,24 +63,24 @@ class UdpSockets:
                     f"cannot listen on UDP port {port}: {exc.strerror}; is another router or "
                     "sleeve process running in this network namespace?"
                 ) from exc
-        self.destinations: dict[Address, Destination] = {}
+        self.destinations: dict[Address, UdpDestination] = {}
         """The known destinations; `destination` adds new ones."""
         self._addresses: dict[bytes, Address] = {}
 
-    def destination(self, address: Address) -> Destination | None:
-        """Return the cached `Destination` (UDP socket and remote address) for sending to `address`.
+    def destination(self, address: Address) -> UdpDestination | None:
+        """Return the cached `UdpDestination` (UDP socket and remote address) for sending to `address`.
 
         Return None if `address` stands for a relayed path, or if no socket has its address family.
         """
         destination = self.destinations.get(address)
-        if destination is not None or relay_of(address) is not None:
+        if destination is not None or relay_name_of(address) is not None:
             return destination
         sock = self.by_family.get(socket.AF_INET if host_ip(address).version == 4 else socket.AF_INET6)
         if sock is None:
             return None
         if len(self.destinations) >= _DESTINATIONS_KEPT:
             self.destinations.clear()
-        destination = self.destinations[address] = Destination(sock, address)
+        destination = self.destinations[address] = UdpDestination(sock, address)
         return destination
 
     def decode_address(self, raw: bytes) -> Address:

@@ -7,7 +7,7 @@ replies with the same password. That allows changing the password without an out
 
 from dataclasses import dataclass
 
-from weave.net.sleeve.protocol.keys import tag, tag_key
+from weave.net.sleeve.protocol.keys import compute_auth_tag, tag_key
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     INITIATION_BYTES,
@@ -67,8 +67,8 @@ def initiate(
     )
     body = INITIATION_HEAD.pack(DatagramType.INITIATION, local_index) + state.write_message()
     key = tag_key(psk, receiver)
-    first = tag(key, body)
-    second = bytes(TAG_BYTES) if cookie is None else tag(cookie, body + first)
+    first = compute_auth_tag(key, body)
+    second = bytes(TAG_BYTES) if cookie is None else compute_auth_tag(cookie, body + first)
     return Initiation(local_index, state, body + first + second, first, key, now)
 
 
@@ -89,7 +89,9 @@ def read_initiation(static: KeyPair, psk: bytes, datagram: bytes, ephemeral: byt
     return ReceivedInitiation(INITIATION_HEAD.unpack_from(datagram)[1], Key(state.remote_static), state)
 
 
-def respond(initiation: ReceivedInitiation, psk: bytes, *, local_index: int, now: float) -> tuple[bytes, SleeveSession]:
+def respond_to_initiation(
+    initiation: ReceivedInitiation, psk: bytes, *, local_index: int, now: float
+) -> tuple[bytes, SleeveSession]:
     """Return the handshake response and the new session.
 
     The responder must not send on this session until it has received a datagram from the initiator.
@@ -105,7 +107,7 @@ def respond(initiation: ReceivedInitiation, psk: bytes, *, local_index: int, now
         is_initiator=False,
         now=now,
     )
-    return body + tag(tag_key(psk, initiation.initiator), body), session
+    return body + compute_auth_tag(tag_key(psk, initiation.initiator), body), session
 
 
 def response_session_index(datagram: bytes) -> int:

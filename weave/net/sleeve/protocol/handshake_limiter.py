@@ -14,7 +14,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.protocol.keys import tag
+from weave.net.sleeve.protocol.keys import compute_auth_tag
 from weave.net.sleeve.protocol.wire import COOKIE_HEAD, TAG_BYTES, Address, DatagramType
 
 _NONCE_BYTES = 12
@@ -60,7 +60,9 @@ class HandshakeLimiter:
         self._secrets = (random_bytes(_SECRET_BYTES), random_bytes(_SECRET_BYTES))
         self._renewed = 0.0
 
-    def decide(self, signed: bytes, first_tag: bytes, second_tag: bytes, address: Address, now: float) -> Verdict:
+    def evaluate_initiation(
+        self, signed: bytes, first_tag: bytes, second_tag: bytes, address: Address, now: float
+    ) -> Verdict:
         """Decide whether to accept a handshake initiation, drop it, or reply with a cookie challenge."""
         if first_tag in self._seen:
             return Verdict.REFUSE
@@ -81,7 +83,7 @@ class HandshakeLimiter:
     def _has_valid_cookie(self, signed: bytes, second_tag: bytes, address: Address, now: float) -> bool:
         self._rotate_secret(now)
         return any(
-            compare_digest(tag(_cookie(secret, address), signed), second_tag) for secret in self._secrets
+            compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag) for secret in self._secrets
         ) and self._verified_bucket.take(now)
 
     def _rotate_secret(self, now: float) -> None:
@@ -100,4 +102,4 @@ def decrypt_cookie(datagram: bytes, key: bytes, first_tag: bytes) -> bytes | Non
 
 
 def _cookie(secret: bytes, address: Address) -> bytes:
-    return tag(secret, f"{address[0]}|{address[1]}".encode())[:TAG_BYTES]
+    return compute_auth_tag(secret, f"{address[0]}|{address[1]}".encode())[:TAG_BYTES]

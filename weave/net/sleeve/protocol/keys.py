@@ -29,7 +29,7 @@ def tag_key(psk: bytes, receiver: Key) -> bytes:
     return blake2s(receiver, key=psk, person=_PERSON).digest()
 
 
-def tag(key: bytes, data: bytes | memoryview) -> bytes:
+def compute_auth_tag(key: bytes, data: bytes | memoryview) -> bytes:
     """Return the authentication tag (keyed hash) of the data."""
     return blake2s(data, key=key, digest_size=TAG_BYTES, person=_PERSON).digest()
 
@@ -37,6 +37,6 @@ def tag(key: bytes, data: bytes | memoryview) -> bytes:
 def matching_key_index(keys: Sequence[bytes], data: bytes, received_tag: bytes) -> int | None:
     """Return the index of the key that verifies the authentication tag, or None."""
     for number, key in enumerate(keys):
-        if compare_digest(tag(key, data), received_tag):
+        if compare_digest(compute_auth_tag(key, data), received_tag):
             return number
     return None

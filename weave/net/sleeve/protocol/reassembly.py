@@ -23,7 +23,7 @@ class PartialBatch:
     """A bit mask of the missing fragments."""
 
 
-class Reassembly:
+class BatchReassembler:
     """Reassembles a session's frame batches. A full buffer drops the batch with the lowest sequence number."""
 
     def __init__(self, replay_window: ReplayWindow) -> None:

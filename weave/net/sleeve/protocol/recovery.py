@@ -8,7 +8,7 @@ apart. Only authenticated batches trigger NACKs, so forged fragments cannot caus
 from dataclasses import dataclass
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.protocol.reassembly import Reassembly
+from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.wire import MissingBatch, nack_entry_size
 
@@ -25,7 +25,7 @@ class SequenceGap:
 class LossRecovery:
     """Track the missing frame batches of one session."""
 
-    def __init__(self, replay_window: ReplayWindow, reassembly: Reassembly) -> None:
+    def __init__(self, replay_window: ReplayWindow, reassembly: BatchReassembler) -> None:
         self.requests = 0
         """Number of frame batches requested."""
         self.lost = 0

@@ -131,7 +131,7 @@ class Probe:
 
 
 @dataclass(frozen=True, slots=True)
-class Echo:
+class ProbeReply:
     """The reply to a probe, with the probe's observed source address."""
 
     size: int
@@ -166,14 +166,14 @@ class PeerAddressRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class AddressHint:
+class PeerAddressHint:
     """A control message that reports the last observed address of a peer, for NAT hole punching."""
 
     key: Key
     address: Address
 
 
-Control = Probe | Echo | Nack | PeerAddressRequest | AddressHint
+Control = Probe | ProbeReply | Nack | PeerAddressRequest | PeerAddressHint
 
 
 def encode_control(message: Control) -> bytes:
@@ -181,13 +181,13 @@ def encode_control(message: Control) -> bytes:
     match message:
         case Probe(size, number, sent):
             return _PROBE.pack(ControlType.PROBE, _pack_flags(message), size, number, sent)
-        case Echo(size, number, seen_at):
+        case ProbeReply(size, number, seen_at):
             return _ECHO.pack(ControlType.ECHO, _pack_flags(message), size, number, *_pack_address(seen_at))
         case Nack(batches):
             return bytes([ControlType.NACK, len(batches)]) + b"".join(map(_pack_missing_batch, batches))
         case PeerAddressRequest(key):
             return _LOCATE.pack(ControlType.LOCATE, key)
-        case AddressHint(key, address):
+        case PeerAddressHint(key, address):
             return _HINT.pack(ControlType.HINT, key, *_pack_address(address))
 
 
@@ -204,7 +204,7 @@ def decode_control(body: bytes) -> Control | None:
                 )
             case ControlType.ECHO:
                 _, flags, size, number, packed, port = _ECHO.unpack_from(body)
-                return Echo(
+                return ProbeReply(
                     size,
                     number,
                     _unpack_address(packed, port),
@@ -221,7 +221,7 @@ def decode_control(body: bytes) -> Control | None:
                 address = _unpack_address(packed, port)
                 if address is None:
                     raise SleeveError(DropReason.HINT_WITHOUT_ADDRESS)
-                return AddressHint(Key(key), address)
+                return PeerAddressHint(Key(key), address)
     except (ValueError, ArithmeticError, IndexError, struct.error) as exc:
         raise SleeveError(DropReason.CONTROL_TRUNCATED) from exc
     return None
@@ -232,7 +232,7 @@ def relay_address(relay: str) -> Address:
     return _VIA + relay, 0
 
 
-def relay_of(address: Address) -> str | None:
+def relay_name_of(address: Address) -> str | None:
     """Return the relay's name from the pseudo-address of a relayed path; None for a direct address."""
     return address[0][len(_VIA) :] if address[0].startswith(_VIA) else None
 
@@ -273,7 +273,7 @@ def nack_entry_size(batch: MissingBatch) -> int:
     return _NACK_ITEM.size + _missing_mask_size(batch)
 
 
-def _pack_flags(message: Probe | Echo) -> int:
+def _pack_flags(message: Probe | ProbeReply) -> int:
     return (
         _TRIAL * message.is_quality_probe
         | _SUPPORTS_TRIALS * message.supports_quality_probes
