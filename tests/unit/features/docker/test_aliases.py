@@ -29,7 +29,7 @@ def served(path: Path) -> socket.socket:
 def test_each_driver_name_points_to_the_weave_socket(plugins: Path) -> None:
     with served(socket_path(plugins, DRIVER)), link_legacy_names(plugins):
         assert all(socket_path(plugins, name).is_socket() for name in NAMES)
-    assert not any(socket_path(plugins, name).is_symlink() for name in LEGACY_NAMES)
+    assert list(plugins.iterdir()) == [socket_path(plugins, DRIVER)]
 
 
 def test_a_socket_of_another_program_stays_and_a_dead_one_is_replaced(plugins: Path) -> None:

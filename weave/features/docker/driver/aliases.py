@@ -7,7 +7,7 @@ serves that name. A network keeps the driver name that it was created with, beca
 import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from weave.api.server.sockets import has_listener
@@ -51,3 +51,6 @@ def link_legacy_names(plugins: Path) -> Iterator[None]:
     finally:
         for link in made:
             link.unlink(missing_ok=True)
+        for directory in {link.parent for link in made} - {plugins}:
+            with suppress(OSError):  # another plugin has a socket in the directory
+                directory.rmdir()
