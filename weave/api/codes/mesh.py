@@ -25,14 +25,19 @@ MESH_ISOLATED = FindingType(
     remedy="check that the other routers are running and that TCP {port} is open",
 )
 PEER_UNREACHABLE = FindingType(
-    "peer-unreachable", "mesh", BROKEN, "the router of {peer} cannot be reached", remedy="start that router"
+    "peer-unreachable",
+    "mesh",
+    BROKEN,
+    "the router of {peer} cannot be reached",
+    remedy="check that the host is up and reachable, and start its router",
 )
 RANGE_OWNER_UNREACHABLE = FindingType(
     "range-owner-unreachable",
     "mesh",
     BROKEN,
     "the router of {peer} cannot be reached (it owns {ips} addresses)",
-    remedy='start that router; if the host is gone for good, follow "Remove a host" in the guide',
+    remedy="check that the host is up and reachable, and start its router; "
+    'if the host is gone for good, follow "Remove a host" in the guide',
 )
 RANGE_OWNER_REVOKED = FindingType(
     "range-owner-revoked",

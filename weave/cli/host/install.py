@@ -248,6 +248,8 @@ def _uninstall_service(root: Path) -> None:
         click.echo(line)
     if reset is not None:
         click.echo(f"The network devices and state of weave are still on this host; `{reset}` removes them.")
+    if package.is_debian_package:
+        click.echo("The Debian package is still installed; `apt purge weave` removes the package.")
 
 
 def _print_next_steps(steps: Sequence[str]) -> None:

@@ -279,7 +279,8 @@ def reset(force: bool, **options: str | None) -> None:
 
     The command also removes weave's Docker networks. It fails if containers still use them.
 
-    If the router is not running, use --force, and pass the options with which the router was started.
+    If the router is not running, use --force, and pass the options with which the router was started. The Docker
+    networks then remain, and the command prints how to remove them.
     """
     words = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if value is not None]
     if words and not force:

@@ -39,7 +39,7 @@ def invite(as_json: bool) -> None:
     else:
         id_ = f" (ID {invitation['id']})" if "id" in invitation else ""  # an older router sends no ID
         click.echo(
-            f"On the other host, run `sh install.sh --join {invitation['host']}` (or, if weave is installed, "
+            f"On the other host, run `sh dist/install.sh --join {invitation['host']}` (or, if weave is installed, "
             f"`weave join {invitation['host']}`) and enter this token{id_} within "
             f"{invitation['valid_s'] // 60} minutes: {invitation['token']}"
         )

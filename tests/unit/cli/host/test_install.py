@@ -16,6 +16,7 @@ from weave.cli.app import weave
 from weave.cli.host.install import _connect_running_router
 from weave.errors import LocalError
 from weave.install import files, joining
+from weave.install.layout import Package
 from weave.install.membership import find_membership
 from weave.mesh.gossip.rows import identity_row
 from weave.mesh.invitations import JoinSettings
@@ -28,7 +29,7 @@ INVITER = PeerName("02:00:00:00:00:77")
 def test_invite_prints_one_line_with_the_command_and_the_token(router: FakeControl, run: Run) -> None:
     done = run("invite")
     assert done.stdout == (
-        "On the other host, run `sh install.sh --join 192.0.2.1` (or, if weave is installed, "
+        "On the other host, run `sh dist/install.sh --join 192.0.2.1` (or, if weave is installed, "
         "`weave join 192.0.2.1`) and enter this token (ID 5f2c9a01) "
         f"within 10 minutes: {'a' * 32}\n"
     )
@@ -128,6 +129,14 @@ def test_install_and_undo_print_the_next_steps(tmp_path: Path) -> None:
     assert "weave reset --force --vxlan-port=7 --bridge=br0` removes them" in join(tmp_path, "", "--undo").stdout
     (tmp_path / "var/lib/weave/weave.db").unlink()
     assert "reset" not in join(tmp_path, "", "--undo").stdout
+
+
+def test_uninstall_says_that_the_debian_package_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    join(tmp_path, "")
+    assert "apt purge" not in join(tmp_path, "", "--undo").stdout
+    package = Package(Path("/usr/lib/weave/bin"), Path("/usr/share"))
+    monkeypatch.setattr("weave.install.files.installed_package", lambda: package)
+    assert "`apt purge weave` removes the package" in join(tmp_path, "", "--undo").stdout
 
 
 def test_a_router_that_runs_connects_to_a_named_peer_at_once(

@@ -61,7 +61,8 @@ def test_a_connection_error_is_attributed_to_the_right_host() -> None:
         failure(f"{name}:6783", "no answer") for name in ("web.example", "db.example")
     ]
     assert found(reported) == [
-        "broken mesh: the router of h3 cannot be reached; start that router",
+        "broken mesh: the router of h3 cannot be reached; check that the host is up and reachable, "
+        "and start its router",
         f"doubt mesh: no connection to web.example:6783: no answer; {DROPPED}",
         f"doubt mesh: no connection to db.example:6783: no answer; {DROPPED}",
     ]
@@ -150,7 +151,11 @@ def quality(rtt: float | None, loss: float) -> dict[str, object]:
 PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (lambda reported: reported["Router"]["Warnings"].append("port 53 is taken"), "broken router: port 53 is taken"),
     (cloned, "broken router: another machine runs with the key of this peer (x); stop the copy"),
-    (unreachable, "broken mesh: the router of h3 cannot be reached; start that router"),
+    (
+        unreachable,
+        "broken mesh: the router of h3 cannot be reached; check that the host is up and reachable, "
+        "and start its router",
+    ),
     (
         refused,
         "broken mesh: the router of h3 cannot be reached: no connection to 10.0.0.3: connection refused; start "
@@ -179,7 +184,8 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     (revoked_owner, "doubt mesh: the revoked host h9 still owns 64 addresses; reclaim the addresses: `weave rmpeer x`"),
     (
         forgotten,
-        "broken mesh: the router of h9 cannot be reached (it owns 64 addresses); start that router; if the "
+        "broken mesh: the router of h9 cannot be reached (it owns 64 addresses); check that the host is up and "
+        "reachable, and start its router; if the "
         'host is gone for good, follow "Remove a host" in the guide',
     ),
     (
