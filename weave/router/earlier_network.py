@@ -1,8 +1,8 @@
 """Find evidence that a host with a new state file was part of a network before.
 
 A first host has no configured peers, so it would create a new IPAM ring and allocate addresses that the other hosts
-use. With such evidence it waits for those hosts instead (`weave.ipam.bootstrap.modes.Rejoin`). `weave reset` removes
-all evidence.
+use. With such evidence it waits for those hosts instead (`weave.ipam.bootstrap.modes.RejoinMode`). `weave reset`
+removes removes all evidence.
 """
 
 import logging
