@@ -2,7 +2,7 @@
 
 A first host has no configured peers, so it would create a new IPAM ring and allocate addresses that the other hosts
 use. With such evidence it waits for those hosts instead (`weave.ipam.bootstrap.modes.RejoinMode`). `weave reset`
-removes removes all evidence.
+removes all evidence.
 """
 
 import logging
