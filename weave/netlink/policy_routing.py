@@ -14,11 +14,30 @@ _FRA_SRC = 2
 _FRA_IIFNAME = 3
 _FRA_PRIORITY = 6
 _FRA_FWMARK = 10
+_FRA_SUPPRESS_PREFIXLEN = 14
 _FRA_TABLE = 15
 _FRA_FWMASK = 16
+_FRA_OIFNAME = 17
+_FRA_UID_RANGE = 20
 _FRA_PROTOCOL = 21
 _FRA_IP_PROTO = 22
+_FRA_SPORT_RANGE = 23
 _FRA_DPORT_RANGE = 24
+_OTHER_SELECTORS = frozenset(
+    {
+        _FRA_DST,
+        _FRA_IIFNAME,
+        _FRA_FWMASK,
+        _FRA_OIFNAME,
+        _FRA_UID_RANGE,
+        _FRA_IP_PROTO,
+        _FRA_SPORT_RANGE,
+        _FRA_DPORT_RANGE,
+    }
+)
+"""The attributes by which a rule matches more than the source address."""
+_FIB_RULE_INVERT = 2
+_NOT_SUPPRESSED = 0xFFFFFFFF
 _IPPROTO_UDP = 17
 _RTA_PREFSRC = 7
 _RTN_LOCAL = 2
@@ -35,6 +54,12 @@ class Rule(NamedTuple):
     destination: IPNetwork | None
     is_added_by_weave: bool
     """Whether `add_lookup_main_rule` has added the rule."""
+    table: int = 0
+    source: IPNetwork | None = None
+    """The prefix of a plain rule `from PREFIX lookup TABLE`; None for every other rule."""
+    mark: int = 0
+    mask: int = 0
+    iif: str = ""
 
 
 def dump_rules(version: int) -> Message:
@@ -44,13 +69,27 @@ def dump_rules(version: int) -> Message:
 
 def read_rule(body: bytes) -> Rule:
     """Decode one reply to `dump_rules`."""
-    prefix_length = codec.read_header(ROUTE, body)[1]
+    _, destination_bits, source_bits, tos, _, _, _, action, flags = codec.read_header(ROUTE, body)
     attributes = codec.read_attributes(body, ROUTE.size)
-    destination = None
-    if _FRA_DST in attributes:
-        destination = ip_network((ip_address(attributes[_FRA_DST]), prefix_length), strict=False)
-    is_weave = attributes.get(_FRA_PROTOCOL) == bytes([PROTOCOL])
-    return Rule(codec.read_u32(attributes.get(_FRA_PRIORITY)), destination, is_weave)
+    is_plain = (
+        (tos, action, flags & _FIB_RULE_INVERT) == (0, _TO_TABLE, 0)
+        and _OTHER_SELECTORS.isdisjoint(attributes)
+        and codec.read_u32(attributes.get(_FRA_SUPPRESS_PREFIXLEN), _NOT_SUPPRESSED) == _NOT_SUPPRESSED
+    )
+    return Rule(
+        priority=codec.read_u32(attributes.get(_FRA_PRIORITY)),
+        destination=_read_prefix(attributes.get(_FRA_DST), destination_bits),
+        is_added_by_weave=attributes.get(_FRA_PROTOCOL) == bytes([PROTOCOL]),
+        table=codec.read_u32(attributes.get(_FRA_TABLE)),
+        source=_read_prefix(attributes.get(_FRA_SRC), source_bits) if is_plain else None,
+        mark=codec.read_u32(attributes.get(_FRA_FWMARK)),
+        mask=codec.read_u32(attributes.get(_FRA_FWMASK)),
+        iif=codec.read_text(attributes.get(_FRA_IIFNAME)),
+    )
+
+
+def _read_prefix(address: bytes | None, length: int) -> IPNetwork | None:
+    return None if address is None else ip_network((ip_address(address), length), strict=False)
 
 
 def _pack_rule(version: int, priority: int, table: int, destination_bits: int = 0, source_bits: int = 0) -> bytes:

@@ -130,7 +130,11 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(SERVICES, "dnat_prerouting", -100, "nat"),  # only in containers
         BaseChain(PUBLISHED, "mark_hairpin", -95),  # after DNAT
         BaseChain(UPLINKS, "mark_prerouting", -90),  # after DNAT: the host's source routing must not see the VIP
+        BaseChain(EGRESS, "mark_inbound", -90),  # after NAT, before the reverse path filters
         BaseChain(PROXY, "arriving", -50),  # after NAT
+        BaseChain(VIP_SNAT, "hide_source", 9),  # just before firewalld's reverse path filter
+        BaseChain(VIP_SNAT, "restore_source", 11),
+        BaseChain(EGRESS, "mark_outbound", 20),  # after firewalld's reverse path filter
         BaseChain(UPLINKS, "mark_replies", 20),  # after firewalld's reverse path filter, which would follow the mark
         BaseChain(DNS_PORT_REWRITE, "after_dnat_prerouting", 190, "nat"),  # all NAT chains run as one hook, at -100
     ),
@@ -145,6 +149,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "inet forward": (
         BaseChain(OWN, "unmark", -30),  # before policies
         BaseChain(UPLINKS, "clear_mark", -25),
+        BaseChain(EGRESS, "clear_mark", -25),
         BaseChain(EGRESS, "drop_misrouted", -20),
         BaseChain(INBOUND, "filter_forward", -15),  # rejects before a firewall drops
         BaseChain(VIP_DNAT, "filter_forward", -15),
@@ -161,6 +166,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(PROXY, "set_zone", -300),
         BaseChain(DNS_PORT_REWRITE, "before_dnat_output", -190, "nat"),
         BaseChain(UPLINKS, "mark_output", -145, "route"),
+        BaseChain(EGRESS, "mark_output", -145, "route"),
         BaseChain(VIP_DNAT, "dnat_output", -110, "nat"),
         BaseChain(PUBLISHED, "dnat_output", -105, "nat"),
         BaseChain(DNS, "output", -100, "nat"),
@@ -212,6 +218,10 @@ HANDOVER_ZONE = 6785
 """Conntrack zone for the tuples of a masqueraded connection that must not match after a handover to another host."""
 UPLINK_MASK = 0x0F000000
 """Bits of the packet mark and the conntrack mark for the secondary uplink on which a request arrived."""
+SOURCE_ROUTE_MASK = 0x00F00000
+"""Bits of the packet mark for the routing table that the host's source routing selects for an egress IP."""
+SOURCE_HIDDEN = 0x40000000
+"""Mark bit for a bridged frame while its source, an address of this host, is hidden from a reverse path filter."""
 MAY_RETRY = 0x100
 """Conntrack mark bit for load-balanced connections that can be retried at another backend."""
 FROM_HOST = 0x200

@@ -35,6 +35,7 @@ from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
+from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.flows.collector import flow_snapshot_path
 from weave.features.policy_rollback.controller import journal_file, roll_back_journalled_change
 from weave.features.services.cleanup import remove_container_tables
@@ -106,6 +107,7 @@ async def _remove_kernel_state(
     await wipe_links(config)
     await remove(tables_owned_by(TableOwner.ROUTER))
     remove_reply_routes(settings.bridge)
+    sync_source_routing_rules((), settings.bridge)
     remove_reverse_path_route()
     remove_leftover_vips()
 

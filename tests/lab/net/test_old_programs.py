@@ -18,8 +18,10 @@ from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import build_table
 from weave.features.balancing.slots import assign_slots
 from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
+from weave.features.egress.state import SourceRoute
 from weave.features.flows.ruleset import flow_table
 from weave.features.podman.ruleset import published_ports_table
+from weave.features.vip.eligibility import Nic
 from weave.features.vip.relay import FrontendRelay, relay_tables
 from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
 from weave.features.vip.uplinks import Uplink, uplink_fwmark_table
@@ -74,6 +76,7 @@ POOLS = {
 }
 MEMBERS = {frontend: pool.all_backends for frontend, pool in POOLS.items()}
 SNAT = {FIRST: ip_address("192.0.2.1"), SIX: ip_address("2001:db8::1")}
+SOURCE_ROUTES = [SourceRoute(vip.version, 102, 0x100000, {vip: Nic(3, "eth1", MAC, vip + 1)}) for vip in SNAT.values()]
 TABLES = [
     vxlan_filter_table([FIRST, SIX], [V4, V6, ip_network("10.2.0.0/16")], bridge="weave", mac=MAC, port=6784),
     nat_table([V4, V6], bridge="weave", local=frozenset([FIRST, SIX])),
@@ -102,7 +105,8 @@ TABLES = [
     ),
     uplink_fwmark_table([Uplink(1, "eth1", 3, 4, FIRST), Uplink(1, "eth1", 3, 6, None)], SNAT.values()),
     *egress_tables(
-        EgressTableContents(dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6})), EgressBridge("weave", MAC, MAC)
+        EgressTableContents(dict.fromkeys(SNAT, MAC), SNAT, SNAT, frozenset({V4, V6}), SOURCE_ROUTES),
+        EgressBridge("weave", MAC, MAC),
     ),
     *isolation_tables(
         [V4, V6],

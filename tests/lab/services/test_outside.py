@@ -26,9 +26,12 @@ ROUNDS = int(os.environ.get("WEAVE_OUTSIDE_ROUNDS", "2"))
 ROUTED_VIPS = {4: "198.18.0.50", 6: "fd00:18::50"}
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 SECOND_NIC_VIP = "203.0.113.50"
+SECOND_NIC_EGRESS_IP = "203.0.113.60"
 FIREWALLD_RPFILTER = """table inet firewalld { chain filter_PREROUTING { type filter hook prerouting priority 10
     icmpv6 type { nd-router-advert, nd-neighbor-solicit } accept
     meta nfproto ipv6 fib saddr . mark . iif oif missing drop; }; }"""
+ANSWER_WITH_NAME = read_script("tcp/counting_backend")
+KEEP_CONNECTION = read_script("tcp/echo_on_input")
 CLOSED_PORTS = read_script("udp/expect_port_unreachable")
 TOO_BIG = read_script("packets/packet_too_big")
 
@@ -228,7 +231,27 @@ def test_replies_leave_by_the_nic_of_arrival_with_strict_rp_filter(lan: Outside)
         lan.net.until(lambda: lan.net.inside("h1", "ip", "rule"), lambda seen: "fwmark" not in seen, "a rule stays")
 
 
-def test_a_vip_works_on_a_nic_with_source_routing(lan: Outside) -> None:
+@contextmanager
+def egress_ip_to_outside_server(lan: Outside, egress_ip: str) -> Iterator[None]:
+    """Give all backends an egress IP, and run a server on the external machine, while the block runs."""
+    with Box(lan.netns).running(sys.executable, "-ISuc", SERVE, "outside"):
+        lan.net.weave("h1", "egress", "add", egress_ip, "--from=label:app=web")
+        try:
+            yield
+        finally:
+            lan.net.weave("h1", "egress", "rm", egress_ip)
+
+
+def wait_for_egress(lan: Outside, egress_ip: str, server: str) -> None:
+    lan.net.until(
+        lambda: {lan.net.lab.execute(f"web-{host}", sys.executable, "-ISc", ASK, server, "1").stdout for host in HOSTS},
+        lambda seen: seen == {f"outside {egress_ip}\n"},
+        f"a container gets no reply from {server}",
+        60,
+    )
+
+
+def test_vips_work_on_a_nic_with_source_routing(lan: Outside) -> None:
     h1 = namespace(lan.net.lab.name, "h1")
     with client_behind_second_nic(lan), ExitStack() as stack:
         run_ip(
@@ -242,30 +265,81 @@ def test_a_vip_works_on_a_nic_with_source_routing(lan: Outside) -> None:
             wait_for_all_backends(lan, SECOND_NIC_VIP, "192.0.2.91")
             run_ip(lan.netns, "neighbour flush all")  # the gratuitous ARP would hide a missing ARP reply
             wait_for_all_backends(lan, SECOND_NIC_VIP, "192.0.2.91")
+        lan.net.inside("h1", "sysctl", "-qw", "net.ipv4.conf.eth1.rp_filter=1", "net.ipv4.conf.eth1.src_valid_mark=0")
+        with egress_ip_to_outside_server(lan, SECOND_NIC_EGRESS_IP):
+            wait_for_egress(lan, SECOND_NIC_EGRESS_IP, "192.0.2.91")
+            run_ip(h1, "rule flush priority 6790")  # as systemd-networkd does
+            lan.net.until(
+                lambda: lan.net.inside("h1", "ip", "rule"),
+                lambda seen: "lo lookup 102" in seen,
+                "the rule is not restored",
+            )
         lan.net.until(
-            lambda: lan.net.inside("h1", "ip", "rule"), lambda seen: SECOND_NIC_VIP not in seen, "a rule stays"
+            lambda: lan.net.inside("h1", "ip", "rule"),
+            lambda seen: SECOND_NIC_VIP not in seen and "fwmark" not in seen,
+            "a rule stays",
         )
 
 
-def test_ipv6_vips_pass_the_reverse_path_filter_of_firewalld(lan: Outside) -> None:
-    net, egress_ip, setting = lan.net, "fd00:51::211", "net.bridge.bridge-nf-call-ip6tables"
-
-    def read_sources() -> set[str]:
-        return {net.lab.execute(f"web-{host}", sys.executable, "-ISc", ASK, CLIENT[6], "1").stdout for host in HOSTS}
-
+@contextmanager
+def firewalld_and_source_routing(lan: Outside, host: str) -> Iterator[None]:
+    """Give a host br_netfilter, firewalld's reverse path filter, and an IPv6 default route for LAN sources only."""
+    net, setting = lan.net, "net.bridge.bridge-nf-call-ip6tables"
     with ExitStack() as stack:
+        stack.callback(
+            net.inside, host, "sysctl", "-qw", f"{setting}={net.inside(host, 'sysctl', '-n', setting).strip()}"
+        )
+        net.inside(host, "sysctl", "-qw", f"{setting}=1")
+        for added in (
+            "route add fd00:51::/64 dev eth0 table 102",
+            f"route add default via {CLIENT[6]} table 102",
+            "rule add from fd00:51::/64 table 102 priority 100",
+        ):
+            net.inside(host, "ip", "-6", *added.split())
+            stack.callback(net.inside, host, "ip", "-6", *added.replace("add", "delete").split())
+        net.inside(host, "nft", FIREWALLD_RPFILTER)
+        stack.callback(net.inside, host, "nft", "delete table inet firewalld")
+        yield
+
+
+def test_ipv6_vips_pass_the_reverse_path_filter_of_firewalld(lan: Outside) -> None:
+    egress_ip, off_link = "fd00:51::211", "fd00:91::91"
+    with ExitStack() as stack:
+        run_ip(lan.netns, f"address add {off_link}/128 dev lo")
+        stack.callback(run_ip, lan.netns, f"address delete {off_link}/128 dev lo")
         for host in HOSTS:
-            stack.callback(
-                net.inside, host, "sysctl", "-qw", f"{setting}={net.inside(host, 'sysctl', '-n', setting).strip()}"
-            )
-            net.inside(host, "sysctl", "-qw", f"{setting}=1")
-            net.inside(host, "nft", FIREWALLD_RPFILTER)
-            stack.callback(net.inside, host, "nft", "delete table inet firewalld")
+            stack.enter_context(firewalld_and_source_routing(lan, host))
         wait_for_all_backends(lan, ADDRESSES[6], CLIENT[6])
-        stack.enter_context(Box(lan.netns).running(sys.executable, "-ISuc", SERVE, "outside"))
-        net.weave("h1", "egress", "add", egress_ip, "--from=label:app=web")
-        stack.callback(net.weave, "h1", "egress", "rm", egress_ip)
-        net.until(read_sources, lambda seen: seen == {f"outside {egress_ip}\n"}, "a container gets no reply", 60)
+        with egress_ip_to_outside_server(lan, egress_ip):
+            wait_for_egress(lan, egress_ip, CLIENT[6])
+            wait_for_egress(lan, egress_ip, off_link)
+        move_vip_of_masqueraded_connection(lan, "fd00:51::212")
+
+
+def move_vip_of_masqueraded_connection(lan: Outside, vip: str) -> None:
+    """Check that a connection to a SNAT backend on h1 continues after its VIP has moved from h1 to h2."""
+
+    def move_to(host: str) -> None:
+        net.weave("h1", "service", "add", "snat", "8080", "--of=snat", f"--external-ip={vip}", f"--prefer-host={host}")
+        net.until(lambda: lan.holder(vip, host), lambda owner: owner == host, f"{host} does not own the VIP")
+
+    net = lan.net
+    with net.containers("h1", "snat"), ExitStack() as stack:
+        stack.enter_context(probes.run_in_background(net.lab, "snat", sys.executable, "-ISuc", ANSWER_WITH_NAME, "s"))
+        move_to("h1")
+        stack.callback(net.weave, "h1", "service", "rm", "snat")
+        command = kernel.inside(lan.netns, sys.executable, "-ISuc", KEEP_CONNECTION, vip)
+        net.until(
+            lambda: subprocess.run(command, input="\n", capture_output=True, text=True, check=False).stdout,
+            lambda seen: seen == "connected\nb's'\n",
+            "the backend does not reply",
+        )
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+            assert client.stdout is not None
+            assert client.stdout.readline() == "connected\n"
+            move_to("h2")
+            kernel.run("ip", "-n", lan.netns, "neighbour", "flush", "dev", "eth0")
+            assert client.communicate("\n", timeout=20)[0] == "b's'\n"
 
 
 def test_clients_behind_a_forwarding_container_reach_a_service_ip(lan: Outside) -> None:

@@ -39,6 +39,8 @@ def test_a_chain_declares_its_hook_and_priority() -> None:
 def test_packet_marks_avoid_the_bits_of_other_programs(foreign: int) -> None:
     marks = (
         hooks.UPLINK_MASK,
+        hooks.SOURCE_ROUTE_MASK,
+        hooks.SOURCE_HIDDEN,
         hooks.FROM_HOST,
         hooks.FROM_EXTERNAL,
         hooks.FROM_PROXY,

@@ -98,12 +98,13 @@ async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpo
 
 
 def _egress_paths(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
-    """For each egress IP, yield the path from one local container that uses it to this host's default gateway."""
+    """For each egress IP, yield the path from one local container that uses it to the egress IP's default gateway."""
     for egress in status.egress_ips:
         clients = (named_endpoint_at(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
         if (client := next((endpoint for endpoint in clients if endpoint.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]
-            gateway = endpoint_at(status, kernel.find_route(external).gateway or external)
+            route = kernel.find_egress_route(external, egress.address)
+            gateway = endpoint_at(status, route.gateway or external)
             yield client, gateway, f"the egress IP {egress.address} (owned by {egress.owner})"
 
 

@@ -45,7 +45,15 @@ from weave.features.egress.ruleset import (
     build_stale_conntrack_filter,
     egress_tables,
 )
-from weave.features.egress.state import EgressClient, find_clients, internal_networks, select_egress_ips, vip_requests
+from weave.features.egress.source_routing import sync_source_routing_rules
+from weave.features.egress.state import (
+    EgressClient,
+    find_clients,
+    find_source_routes,
+    internal_networks,
+    select_egress_ips,
+    vip_requests,
+)
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
 from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipRequest
@@ -178,6 +186,7 @@ class Egress:
         self._tables.on_applied.subscribe(self._on_tables_applied)
         datapath.restore_table_before_snat(self._tables)
         vips.subscribe(self.trigger)
+        vips.on_lan_changed.subscribe(self.trigger)
         vips.require_nft_tables(FEATURE, self._tables.reconciler)
 
     def _create_reconcilers(self) -> None:
@@ -194,6 +203,11 @@ class Egress:
             "egress-routes",
             self._reconcile_routes,
             impact="this host cannot route replies to the containers of its egress IPs",
+        )
+        self._source_routing = Reconciler(
+            "egress-source-routing",
+            self._reconcile_source_routing,
+            impact="egress IPs do not follow the source routing of this host",
         )
         self._compaction = Reconciler(
             "egress-compaction",
@@ -212,6 +226,7 @@ class Egress:
             tasks=(
                 self._tables.run,
                 self._routes.run,
+                self._source_routing.run,
                 self._inbound.reconciler.run,
                 self._expire_provisional_rules,
                 self._run_after_sync,
@@ -375,9 +390,9 @@ class Egress:
         )
         loaded_ips = self._read_kernel_egress_ips()
         all_clients = self._clients() if self._is_egress_in_use else []
+        self._requests = vip_requests(self._rules.live_values().values(), all_clients, self._me)
         self._described = self._build_state(all_clients) if all_clients or self._rules.live_values() else None
         self._described_containers = self._container_ips() if self._is_egress_in_use or loaded_ips else frozenset()
-        self._requests = vip_requests(self._rules.live_values().values(), all_clients, self._me)
         if self._is_frozen:
             self._request_vips()
             return None
@@ -397,6 +412,7 @@ class Egress:
             self._endpoint_publisher.withdraw(self._bridge.egress_mac, EGRESS_CONTAINER, "")
         self._request_vips()  # only now, so that no host owns an egress IP without the tables
         self._routes.trigger()
+        self._source_routing.trigger()
 
     def _request_vips(self) -> None:
         self._vips.request_vips(FEATURE, self._requests)
@@ -427,6 +443,7 @@ class Egress:
                 core.peers(),
                 core.connections(),
             ),
+            source_routes=find_source_routes(self._requests, self._vips.lan),
         )
 
     def _read_kernel_egress_ips(self) -> set[IPAddress]:
@@ -448,6 +465,10 @@ class Egress:
             build_stale_conntrack_filter(state, former_ips, vips.difference(self._requests), self._applied_containers),
             former_ips.union(state.egress_ips, filter(None, state.egress_ips.values())),
         )
+
+    async def _reconcile_source_routing(self) -> None:
+        if not self._is_frozen and self._applied == self._described:  # otherwise the next load triggers another pass
+            sync_source_routing_rules(self._applied.source_routes if self._applied else (), self._bridge.name)
 
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.

@@ -12,14 +12,18 @@ masquerading them. If no host owns the egress IP, the container's host drops the
 
 Replies to inbound connections are not redirected: the host that did the DNAT has to reverse it.
 
+The kernel routes a packet before SNAT, so the host's `ip rule from` never sees the egress IP. The owner therefore marks
+the packets of such an egress IP, and `source_routing` sends the marked packets to the same routing table.
+
 SNAT preserves the source port where possible, so that open connections survive a failover.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
+from weave.features.egress.state import SourceRoute
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
@@ -31,6 +35,7 @@ from weave.nft.hooks import (
     FROM_PROXY,
     HTTP_PROXY,
     INBOUND_REPLY,
+    SOURCE_ROUTE_MASK,
     TRANSIT_ZONE,
     TUNNELS,
     VIA_EGRESS_IP,
@@ -62,6 +67,7 @@ class EgressTableContents:
     """The egress IP of every client; None if the client has no egress IP of its IP version."""
     internal_networks: frozenset[IPNetwork] = frozenset()
     """The container subnets and host addresses. Egress rules do not apply to these destinations."""
+    source_routes: Sequence[SourceRoute] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +118,7 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
         ]
     return [
         Table(EGRESS_REDIRECT, redirect_sets, _redirect_chains(bridge)),
-        Table(EGRESS, snat_sets, _snat_chains(bridge)),
+        Table(EGRESS, [*snat_sets, *_source_route_sets(state)], [*_snat_chains(bridge), *_source_route_chains(state)]),
     ]
 
 
@@ -237,6 +243,39 @@ def _expire_on_close_rule(flow: str, version: int) -> str:
         f"{IS_CLOSING} {flow} @inbound{version} update @short_lived{version} {{ {flow} }} "
         f"delete @inbound{version} {{ {flow} }}"
     )
+
+
+def _source_route_sets(state: EgressTableContents) -> list[NftSet]:
+    return [
+        _build_set(
+            _client_set_name(route),
+            f"type ipv{route.ip_version}_addr;",
+            (client for client, egress_ip in state.snat_addresses.items() if egress_ip in route.egress_ips),
+        )
+        for route in state.source_routes
+    ]
+
+
+def _client_set_name(route: SourceRoute) -> str:
+    return f"routed{route.ip_version}_{route.table}"
+
+
+def _source_route_chains(state: EgressTableContents) -> list[Chain]:
+    """Return the chains that mark outbound packets and ICMP errors for routing, and replies for `rp_filter`."""
+    clear_mark = f"meta mark set meta mark & {~SOURCE_ROUTE_MASK & 0xFFFFFFFF:#x}"
+    rules: dict[str, list[str]] = {"mark_outbound": [], "mark_inbound": [], "mark_output": []}
+    for route in state.source_routes:
+        ip = IP[route.ip_version]
+        set_mark = f"{clear_mark} | {route.fwmark:#x}"
+        has_egress_ip = f"ct reply {ip} daddr {{ {', '.join(map(str, sorted(route.egress_ips)))} }}"
+        rules["mark_outbound"].append(
+            f"meta mark & {VIA_EGRESS_IP:#x} != 0 {ip} saddr @{_client_set_name(route)} "
+            f"{ip} daddr != @internal{route.ip_version} {set_mark}"
+        )
+        rules["mark_inbound"].append(f"ct direction reply {has_egress_ip} {set_mark}")
+        rules["mark_output"].append(f"ct direction original {has_egress_ip} {set_mark}")
+    rules["clear_mark"] = [clear_mark]  # a tunnel would route its own packet by the mark
+    return [base_chain(EGRESS, chain, body) for chain, body in rules.items() if state.source_routes]
 
 
 def _snat_chains(bridge: EgressBridge) -> list[Chain]:

@@ -1,19 +1,23 @@
-"""Derive the egress IP of each container, and the destinations that are exempt from egress rules. No I/O."""
+"""Derive the egress IP of each container, the routing table of each egress IP, and the exempt destinations. No I/O."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, is_address, parse_address, parse_host_ip
 from weave.api.egress import EgressRule, parse_egress_label
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.vip.election import VipRequest
+from weave.features.vip.eligibility import LanSnapshot, Nic
 from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import ConnectionView, PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
+from weave.nft.hooks import SOURCE_ROUTE_MASK
 
 _REQUEST = VipRequest("what containers send outside", allows_bgp=False)
 """The purpose is a released value of the report."""
+MAX_SOURCE_ROUTES = 15
+"""The number of nonzero values of `SOURCE_ROUTE_MASK`, which each IP version has to itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +28,30 @@ class EgressClient:
     address: IPInterface
     egress_ip: IPAddress | None
     """None if the container has no egress IP of this IP version. Its outbound traffic is then dropped."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceRoute:
+    """A routing table that the host's `ip rule from` selects for some egress IPs, and the mark of their packets."""
+
+    ip_version: int
+    table: int
+    fwmark: int
+    egress_ips: Mapping[IPAddress, Nic]
+
+
+def find_source_routes(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> list[SourceRoute]:
+    """Group the egress IPs to which the host's source routing applies by IP version and routing table."""
+    groups: dict[int, dict[int, dict[IPAddress, Nic]]] = {4: {}, 6: {}}
+    for address in egress_ips:
+        nic = lan.find_nic(address)
+        if isinstance(nic, Nic) and (table := lan.find_source_routing_table(address, nic)) is not None:
+            groups[address.version].setdefault(table, {})[address] = nic
+    return [
+        SourceRoute(version, table, number * (SOURCE_ROUTE_MASK // MAX_SOURCE_ROUTES), tables[table])
+        for version, tables in groups.items()
+        for number, table in enumerate(sorted(tables)[:MAX_SOURCE_ROUTES], 1)
+    ]
 
 
 def find_clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[EgressClient]:

@@ -33,6 +33,7 @@ from weave.features.vip.claims import VipClaimTable
 from weave.features.vip.election import ElectionAction, VipClaim, VipRequest, claimant_of, owner_of, rank_candidates
 from weave.features.vip.eligibility import (
     HostEligibilityState,
+    LanSnapshot,
     Nic,
     default_route_ineligibility,
     forwarding_ineligibility_reason,
@@ -80,7 +81,8 @@ class VipController:
         self._exposure = exposure
         self._synced = synced
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
-        self._interfaces = VipInterfaces(settings.bridge, settings.container_ranges, self._handle_dad_probe)
+        self._interfaces = VipInterfaces(settings.bridge, self._handle_dad_probe)
+        self.on_lan_changed = self._interfaces.on_lan_changed
         self._detector = FailureDetector(mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips)
         self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
         self._requests: dict[str, Mapping[IPAddress, VipRequest]] = {}
@@ -172,6 +174,11 @@ class VipController:
     def subscribe(self, on_changed: Callable[[], None]) -> None:
         """Register a callback that runs when any host's claim in the VIP election changes. It must not block."""
         self._subscribers.append(on_changed)
+
+    @property
+    def lan(self) -> LanSnapshot:
+        """Return the host's interfaces and source routing. They are reread only while a VIP is requested."""
+        return self._interfaces.lan
 
     def requested_vips(self) -> list[IPAddress]:
         """Return all requested VIPs, sorted."""

@@ -11,6 +11,7 @@ from weave.addresses import IPAddress, IPNetwork
 from weave.features.vip.election import VipClaim, VipRequest
 from weave.features.vip.reasons import NO_INTERFACE, Reason, ReasonCode
 from weave.netlink.constants import RT_SCOPE_UNIVERSE
+from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
 IPVS_DEVICE = "kube-ipvs0"
@@ -46,7 +47,7 @@ class HostEligibilityState:
 
 
 class LanSnapshot:
-    """A snapshot of this host's interfaces and addresses."""
+    """A snapshot of this host's interfaces, addresses and source routing."""
 
     def __init__(
         self,
@@ -54,9 +55,11 @@ class LanSnapshot:
         addresses: Sequence[Address],
         bridge: str,
         routes: Sequence[KernelRoute] = (),
+        rules: Sequence[Rule] = (),
     ) -> None:
         """`routes` add on-link subnets. With stateful DHCPv6, the address is a /128 and only a route has the prefix."""
         self._devices = {device.index: device for device in devices}
+        self._source_tables = [(rule.source, rule.table) for rule in rules if rule.source is not None]
         self.bridge_index = next((device.index for device in devices if device.name == bridge), 0)
         self.expiring = [address for address in addresses if address.is_vip]
         """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
@@ -117,6 +120,13 @@ class LanSnapshot:
             else:
                 return Nic(device.index, device.name, device.mac, address.interface.ip)
         return reason
+
+    def find_source_routing_table(self, vip: IPAddress, nic: Nic) -> int | None:
+        """Return the table of the first rule `from PREFIX lookup TABLE` for a VIP, or else for its NIC's address."""
+        return next(
+            (table for address in (vip, nic.address) for source, table in self._source_tables if address in source),
+            None,
+        )
 
     def describe_reserved_address(self, address: IPAddress) -> str:
         """Return text such as "the broadcast address of SUBNET" if a connected subnet reserves the address, or ""."""

@@ -13,7 +13,7 @@ from math import inf
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.vip import lan
 from weave.features.vip.arp_ndp import NeighbourPacket
@@ -21,6 +21,7 @@ from weave.features.vip.eligibility import LanSnapshot, Nic
 from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
 from weave.features.vip.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
 from weave.features.vip.reasons import Reason, ReasonCode
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
 from weave.netlink.connection import Netlink
@@ -46,12 +47,13 @@ PROBES_PER_RENEWAL = 8
 class VipInterfaces:
     """Manages the kernel state of the VIPs that this host owns."""
 
-    def __init__(self, bridge: str, ranges: Collection[IPNetwork], on_dad: Callable[[IPAddress, str], None]) -> None:
-        """`ranges` are the container ranges. `on_dad` gets the owned VIP of a DAD probe, and the sender's MAC."""
+    def __init__(self, bridge: str, on_dad: Callable[[IPAddress, str], None]) -> None:
+        """`on_dad` gets the owned VIP of a DAD probe, and the sender's MAC."""
         self._bridge = bridge
-        self._ranges = ranges
         self._on_dad = on_dad
         self.lan = LanSnapshot((), (), bridge)
+        self.on_lan_changed = Hook[[]]()
+        """Called when `refresh` has reread the interfaces, addresses and ip rules."""
         self.prober = ArpNdpProber(lambda: self.lan.macs)
         self._nic_cache: dict[IPAddress, Nic | Reason] = {}
         """A cache of `nic_or_reason`."""
@@ -102,6 +104,7 @@ class VipInterfaces:
         for vip, _ in self._owned.items() - before.items():
             self.announce(vip)
         self._is_stale = False
+        self.on_lan_changed()
         return True
 
     def _read_lan(self) -> None:
@@ -256,7 +259,7 @@ class VipInterfaces:
         )
 
     def _sync_ip_rules(self) -> None:
-        lan.sync_ip_rules(self._netlink, self._owned, self._ranges, self.lan.bridge_index)
+        lan.sync_vip_rules(self._netlink, self._owned, self.lan.bridge_index)
 
     def _update_responder(self) -> None:
         frames = {

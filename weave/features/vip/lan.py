@@ -11,7 +11,7 @@ stops answering after `LEASE_S`, and another host can take over. Proxy NDP canno
 disabled and the router answers neighbour solicitations itself.
 
 With source routing (`ip rule add from SUBNET table 102`), the host's own rule would hide the main table from packets of
-that subnet. The owner then puts `ip rule add to VIP lookup main` before it, and the same rule for the container ranges.
+that subnet. The owner then puts `ip rule add to VIP lookup main` before it. `reverse_path` does so for the containers.
 
 For a graceful restart, the router extends the lease to `RESTART_LEASE_S`. It also adds each IPv6 VIP to the NIC with
 that lifetime, and deletes the address's local route: the kernel then answers NDP, but delivers no packet to a socket.
@@ -19,7 +19,7 @@ that lifetime, and deletes the address's local route: the kernel then answers ND
 
 import errno
 import socket
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
@@ -45,14 +45,15 @@ _ALREADY_GONE = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL)
 
 
 def read_lan(netlink: Netlink, bridge: str) -> LanSnapshot:
-    """Read the interfaces and their addresses. `bridge` is the name of the container bridge."""
+    """Read the interfaces, their addresses and the ip rules. `bridge` is the name of the container bridge."""
     addresses = map(read_address, netlink.dump(messages.dump_addresses(), "list addresses"))
     routes = (
         read_route(body)
         for protocol in (sorted(CONFIGURED_PROTOCOLS) if has_ipv6() else ())  # a routing daemon may have a million
         for body in netlink.dump(vips.dump_routes(6, protocol), "list the on-link IPv6 routes")
     )
-    return LanSnapshot(inspection.links(netlink), [*filter(None, addresses)], bridge, [*filter(None, routes)])
+    rules = [rule for version in enabled_ip_versions() for rule in read_rules(netlink, version)]
+    return LanSnapshot(inspection.links(netlink), [*filter(None, addresses)], bridge, [*filter(None, routes)], rules)
 
 
 def has_default_route(netlink: Netlink, version: int) -> bool:
@@ -171,7 +172,7 @@ def read_vip_routes(netlink: Netlink) -> dict[IPAddress, int]:
     """Return a map from each VIP that has a route on this host to the ifindex of the bridge that the route uses."""
     routes = (
         read_route(body)
-        for version in _enabled_ip_versions()
+        for version in enabled_ip_versions()
         for body in netlink.dump(vips.dump_routes(version), "list the routes of VIPs")
     )
     return {route.destination.network_address: route.device for route in routes if route is not None}
@@ -186,7 +187,7 @@ def remove_stale_vips(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: i
     routed = read_vip_routes(netlink)
     proxies = (
         read_neighbour(body)
-        for version in _enabled_ip_versions()
+        for version in enabled_ip_versions()
         for body in netlink.dump(vips.dump_proxy_neighbours(version), "list proxy neighbour entries")
     )
     _run_deletions(
@@ -206,10 +207,28 @@ def remove_stale_vips(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: i
     )
 
 
-def sync_ip_rules(netlink: Netlink, owned: Collection[IPAddress], ranges: Collection[IPNetwork], bridge: int) -> None:
-    """Route packets to the owned VIPs and to the containers by the main table, if the host has ip rules of its own."""
-    for version in _enabled_ip_versions():
-        rules = _read_rules(netlink, version)
+def sync_vip_rules(netlink: Netlink, owned: Collection[IPAddress], bridge: int) -> None:
+    """Route packets to the owned VIPs by the main table, if the host has ip rules of its own."""
+    sync_lookup_main_rules(
+        netlink,
+        [*map(ip_network, owned)],
+        lambda destination: destination.num_addresses == 1 and _is_only_router(netlink, bridge),
+    )
+
+
+def _is_only_router(netlink: Netlink, bridge: int) -> bool:
+    return all(device == bridge for device in read_vip_routes(netlink).values())
+
+
+def sync_lookup_main_rules(
+    netlink: Netlink, destinations: Collection[IPNetwork], may_delete: Callable[[IPNetwork], bool]
+) -> None:
+    """Put `to DESTINATION lookup main` before the host's first ip rule, if the host has one.
+
+    Delete weave's other rules of this form, if `may_delete` is true for their destination.
+    """
+    for version in enabled_ip_versions():
+        rules = read_rules(netlink, version)
         present = {(rule.priority, rule.destination) for rule in rules if rule.is_added_by_weave and rule.destination}
         foreign = [
             rule.priority
@@ -218,18 +237,16 @@ def sync_ip_rules(netlink: Netlink, owned: Collection[IPAddress], ranges: Collec
             and rule.priority not in (0, RULE_PRIORITY)
             and rule.priority < _MAIN_RULE_PRIORITY
         ]
-        destinations = [ip_network(vip) for vip in owned if vip.version == version]
-        if destinations:
-            destinations += [network for network in ranges if network.version == version]
-        desired = {(min(foreign) - 1, destination) for destination in destinations if foreign}
+        desired = {(min(foreign) - 1, network) for network in destinations if foreign and network.version == version}
         netlink.run(
             [policy_routing.add_lookup_main_rule(*rule) for rule in desired - present], "add an ip rule for a VIP"
         )
-        if present - desired and all(device == bridge for device in read_vip_routes(netlink).values()):
-            _run_deletions(netlink, [policy_routing.delete_main_rule(*rule) for rule in present - desired])
+        obsolete = [(priority, network) for priority, network in present - desired if may_delete(network)]
+        _run_deletions(netlink, [policy_routing.delete_main_rule(*rule) for rule in obsolete])
 
 
-def _read_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:
+def read_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:
+    """Return the ip rules of one IP version, in the order in which the kernel tries them."""
     try:
         return [*map(policy_routing.read_rule, netlink.dump(policy_routing.dump_rules(version), "list ip rules"))]
     except NetlinkFailure as exc:
@@ -242,12 +259,13 @@ def remove_leftover_vips() -> None:
     """Remove the VIPs that a stopped router has kept, for `weave reset`. The bridge must be deleted already."""
     with Netlink() as netlink:
         remove_stale_vips(netlink, {}, 0, ())
-        sync_ip_rules(netlink, (), (), 0)
-        if not read_vip_routes(netlink):  # otherwise a second router on this host uses the lease
+        if not read_vip_routes(netlink):  # otherwise a second router on this host uses the rules and the lease
+            sync_lookup_main_rules(netlink, (), lambda _destination: True)
             end_vip_lease(netlink)
 
 
-def _enabled_ip_versions() -> tuple[int, ...]:
+def enabled_ip_versions() -> tuple[int, ...]:
+    """Return the IP versions that the kernel supports."""
     return (4, 6) if has_ipv6() else (4,)
 
 

@@ -1,63 +1,86 @@
-"""Let bridged IPv6 frames from external machines pass a strict reverse path filter, such as firewalld's.
+"""Let the packets of VIPs pass a strict reverse path filter, on every host that forwards or bridges them.
 
-With br_netfilter, the filter sees a frame that another host has forwarded over the bridge, and finds that the route to
-its external source does not use the bridge. The filter looks that route up with the frame's mark, so these rules give
-it another answer:
+With source routing (`ip rule add from SUBNET table 102`), the host's own rule would hide the route between a machine in
+that subnet and a container, from forwarding and from the filter. This rule therefore precedes the host's rules:
+
+    ip rule add to CONTAINER_RANGE lookup main
+
+With br_netfilter, an IPv6 filter such as firewalld's sees a frame that another host has forwarded over the bridge, and
+finds that the route to its external source does not use the bridge. The filter looks that route up with the frame's
+mark, so these rules give it another answer:
 
     ip -6 rule add from CONTAINER_RANGE fwmark MARK iif lo lookup 6790
     ip -6 route add default dev weave table 6790
 
-No packet is routed by them, because the host's own packets have neither mark. IPv4's `rp_filter` skips bridged frames.
+No packet is routed by them, because the host's own packets lack the marks. IPv4's `rp_filter` skips bridged frames.
 """
 
 import errno
 from collections.abc import Collection, Sequence
+from math import ceil
+
+import trio
 
 from weave.addresses import IPNetwork
 from weave.controllers.component import Component
-from weave.features.vip.controller import VipController
+from weave.features.vip.controller import ADOPTION_S, VipController
+from weave.features.vip.lan import sync_lookup_main_rules
 from weave.features.vip.uplinks import FIRST_TABLE, RULE_PRIORITY
 from weave.net.host import inspection
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.nft.hooks import FROM_EXTERNAL, VIA_EGRESS_IP
+from weave.nft.hooks import FROM_EXTERNAL, SOURCE_HIDDEN, VIA_EGRESS_IP
 from weave.system.reconciler import Reconciler
 
 RESYNC_S = 30.0
 
 
 class ReversePathRoute:
-    """Owns the ip rules and the route, which exist while any IPv6 VIP is requested."""
+    """Owns the ip rules and the route. Those of an IP version exist while any VIP of that version is requested."""
 
     def __init__(self, bridge: str, ranges: Collection[IPNetwork], vips: VipController) -> None:
         self._bridge = bridge
-        self._ranges = [network for network in ranges if network.version == 6]
+        self._ranges = ranges
         self._vips = vips
-        self._is_installed = False
+        self._installed: set[IPNetwork] = set()
+        """The container ranges that may have rules. The rules of other ranges are left unchanged."""
         self._reconciler = Reconciler(
             "reverse-path",
             self._reconcile,
-            impact="a reverse path filter may drop the packets of IPv6 external IPs and egress IPs",
-            resync_s=RESYNC_S,
+            impact="source routing or a reverse path filter may drop the packets of external IPs and egress IPs",
         )
-        self.component = Component(name="reverse path", tasks=(self._reconciler.run,) if self._ranges else ())
+        self.component = Component(name="reverse path", tasks=(self._reconciler.run, self._remove_leftover_rules))
         vips.subscribe(self._claims_changed)
+        vips.on_lan_changed.subscribe(self._reconciler.trigger)
 
-    @property
-    def _is_needed(self) -> bool:
-        return any(vip.version == 6 for vip in self._vips.requested_vips())
+    def _needed_ranges(self) -> set[IPNetwork]:
+        versions = {vip.version for vip in self._vips.requested_vips()}
+        return {network for network in self._ranges if network.version in versions}
 
     def _claims_changed(self) -> None:
-        if self._ranges and self._is_needed != self._is_installed:
+        if self._needed_ranges() != self._installed:
             self._reconciler.trigger()
 
+    async def _remove_leftover_rules(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Remove the unneeded rules of the previous router process, once the features have requested their VIPs."""
+        task_status.started()
+        await trio.sleep(ADOPTION_S)
+        self._installed.update(self._ranges)
+        self._reconciler.trigger()
+
     async def _reconcile(self) -> None:
-        is_needed = self._is_needed
-        if is_needed:
-            _add_rules_and_route(self._bridge, self._ranges)
-        elif self._is_installed:  # not after a restart, when the VIPs are not requested yet
+        needed = self._needed_ranges()
+        self._installed |= needed
+        if not self._installed:
+            return
+        with Netlink() as netlink:
+            sync_lookup_main_rules(netlink, needed, lambda network: network in self._installed)
+        if ipv6_ranges := [network for network in needed if network.version == 6]:
+            _add_rules_and_route(self._bridge, ipv6_ranges)
+            self._reconciler.trigger_at(ceil(trio.current_time() + RESYNC_S))
+        elif any(network.version == 6 for network in self._installed):
             remove_reverse_path_route()
-        self._is_installed = is_needed
+        self._installed = needed
 
 
 def _add_rules_and_route(bridge: str, ranges: Sequence[IPNetwork]) -> None:
@@ -70,7 +93,7 @@ def _add_rules_and_route(bridge: str, ranges: Sequence[IPNetwork]) -> None:
         rules = [
             policy_routing.add_rule(6, RULE_PRIORITY, FIRST_TABLE, mark=mark, mask=mark, iif="lo", source=network)
             for network in ranges
-            for mark in (FROM_EXTERNAL, VIA_EGRESS_IP)
+            for mark in (FROM_EXTERNAL, VIA_EGRESS_IP, SOURCE_HIDDEN)
         ]
         for error in netlink.run_collecting_errors([*routes, *rules]):
             # The bridge of a host without containers may be down or have IPv6 disabled, and a kernel may lack ip rules.
@@ -79,7 +102,7 @@ def _add_rules_and_route(bridge: str, ranges: Sequence[IPNetwork]) -> None:
 
 
 def remove_reverse_path_route() -> None:
-    """Remove the ip rules and the route, if they exist."""
+    """Remove the IPv6 route and its ip rules, if they exist."""
     deletion = policy_routing.delete_rule(6, RULE_PRIORITY, FIRST_TABLE, iif="lo")
     with Netlink() as netlink:
         netlink.run_collecting_errors([policy_routing.delete_default_route(6, FIRST_TABLE)])

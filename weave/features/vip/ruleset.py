@@ -24,7 +24,16 @@ from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Fro
 from weave.features.balancing.ruleset import SEED
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
 from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
-from weave.nft.hooks import FROM_EXTERNAL, FROM_HOST, FROM_PROXY, INGRESS_ZONE, TUNNELS, VIP_RETURN_PATH, VIP_SNAT
+from weave.nft.hooks import (
+    FROM_EXTERNAL,
+    FROM_HOST,
+    FROM_PROXY,
+    INGRESS_ZONE,
+    SOURCE_HIDDEN,
+    TUNNELS,
+    VIP_RETURN_PATH,
+    VIP_SNAT,
+)
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
 
 MAX_NEXT_HOPS = 1 << 21
@@ -145,6 +154,7 @@ def _snat_table(path: ReturnPathConfig) -> Table:
         *address_sets("masqueraded", path.masqueraded_backends),
     ]
     backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
+    sets += address_sets("backend_ips", backends)
     chains = list[Chain]()
     postrouting = list[str]()
     for version, ip in IP.items():
@@ -190,8 +200,25 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             *chains,
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
             base_chain(VIP_SNAT, "set_zone", [f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"]),
+            *(_hide_local_source_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
     )
+
+
+def _hide_local_source_chains(bridge: str) -> list[Chain]:
+    """Return the chains that let the requests of a masqueraded IPv6 connection pass firewalld after a handover.
+
+    The new owner of the VIP keeps this host's address as their source. With br_netfilter, the reverse path filter sees
+    the requests to a local backend, and no ip rule can make it accept a local source. So the chain before the filter
+    flips some bits of the source, and the chain after the filter flips them back.
+    """
+    flip = f"ip6 saddr set ip6 saddr ^ 0:ffff:: meta mark set meta mark ^ {SOURCE_HIDDEN:#x}"
+    return [
+        base_chain(
+            VIP_SNAT, "hide_source", [f'ip6 daddr @backend_ips6 iifname "{bridge}" fib saddr type local {flip}']
+        ),
+        base_chain(VIP_SNAT, "restore_source", [f"meta mark & {SOURCE_HIDDEN:#x} != 0 ip6 daddr @backend_ips6 {flip}"]),
+    ]
 
 
 def _reverse_nat_chain(version: int) -> Chain:

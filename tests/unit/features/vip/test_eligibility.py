@@ -15,6 +15,7 @@ from weave.features.vip.eligibility import (
 )
 from weave.features.vip.gossip import MAX_REASON_CHARACTERS
 from weave.features.vip.reasons import DRAINED, NO_INTERFACE, Reason, ReasonCode
+from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
 VIP, VIP6 = ip_address("192.168.1.50"), ip_address("fd00:1::50")
@@ -26,7 +27,7 @@ NAMES = ("weave", "eth0", "wlan0", "kube-ipvs0", "down0", "veth0")
 ETH0 = Nic(2, "eth0", "02:00:00:00:00:02", ip_address("192.168.1.2"))
 
 
-def lan(*addresses: str, routes: tuple[KernelRoute, ...] = ()) -> LanSnapshot:
+def lan(*addresses: str, routes: tuple[KernelRoute, ...] = (), rules: tuple[Rule, ...] = ()) -> LanSnapshot:
     """Return a host with these addresses, each written as `DEVICE ADDRESS/LENGTH`."""
     devices = [
         NetworkDevice(
@@ -56,7 +57,22 @@ def lan(*addresses: str, routes: tuple[KernelRoute, ...] = ()) -> LanSnapshot:
         ],
         "weave",
         routes,
+        rules,
     )
+
+
+@pytest.mark.parametrize(
+    ("sources", "table"),
+    [
+        (["192.168.1.0/24", "192.168.1.50/32"], 100),
+        (["192.168.1.2/32", "192.168.1.50/32"], 101),
+        (["fd00:1::/64", "192.168.1.2/32"], 101),
+        (["192.168.2.0/24"], None),
+    ],
+)
+def test_a_vip_follows_its_first_source_rule_or_else_that_of_its_nic(sources: list[str], table: int | None) -> None:
+    rules = tuple(Rule(number, None, False, number, ip_network(text)) for number, text in enumerate(sources, 100))
+    assert lan("eth0 192.168.1.2/24", rules=rules).find_source_routing_table(VIP, ETH0) == table
 
 
 @pytest.mark.parametrize(

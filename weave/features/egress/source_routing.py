@@ -1,0 +1,39 @@
+"""Program the ip rules that apply the host's source routing to egress IPs. All functions block briefly.
+
+For `ip rule add from SUBNET table 102` and an egress IP in that subnet, the egress tables set a mark for these rules:
+
+    ip rule add fwmark MARK iif weave lookup 102    routes the outbound packets; lets replies pass IPv4's `rp_filter`
+    ip rule add fwmark MARK iif lo lookup 102       routes ICMP errors; lets replies pass an IPv6 reverse path filter
+"""
+
+from collections.abc import Collection
+
+from weave.features.egress.state import SourceRoute
+from weave.features.vip.lan import enabled_ip_versions, read_rules
+from weave.features.vip.uplinks import RULE_PRIORITY
+from weave.netlink import policy_routing
+from weave.netlink.connection import Netlink
+from weave.nft.hooks import SOURCE_ROUTE_MASK
+
+
+def sync_source_routing_rules(routes: Collection[SourceRoute], bridge: str) -> None:
+    """Add the ip rules of these routes, and delete the rules of all other routes."""
+    desired = {(route.ip_version, route.table, route.fwmark, iif) for route in routes for iif in (bridge, "lo")}
+    nics = {nic.index for route in routes if route.ip_version == 4 for nic in route.egress_ips.values()}
+    with Netlink() as netlink:
+        present = {
+            (version, rule.table, rule.mark, rule.iif)
+            for version in enabled_ip_versions()
+            for rule in read_rules(netlink, version)
+            if (rule.priority, rule.mask) == (RULE_PRIORITY, SOURCE_ROUTE_MASK)
+        }
+        deletions = [
+            policy_routing.delete_rule(version, RULE_PRIORITY, table, iif=iif)
+            for version, table, _, iif in sorted(present - desired)
+        ]
+        additions = [
+            policy_routing.add_rule(version, RULE_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE_MASK, iif=iif)
+            for version, table, mark, iif in sorted(desired - present)
+        ]
+        netlink.run([*deletions, *additions], "update the ip rules of the egress IPs")
+        netlink.run([*map(policy_routing.set_src_valid_mark, sorted(nics))], "set src_valid_mark=1 for an egress IP")
