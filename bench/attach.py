@@ -140,7 +140,7 @@ def _router(lab: Lab, containers: Sequence[str]) -> tuple[list[float], list[floa
     client = lab.client("h1")
 
     def delete(container: str) -> None:
-        client.value("DELETE", "attachment", container)
+        client.request_json("DELETE", "attachment", container)
 
     attach(client, containers[0])  # the first one also divides the range and gives the bridge its address
     delete(containers[0])
@@ -149,7 +149,7 @@ def _router(lab: Lab, containers: Sequence[str]) -> tuple[list[float], list[floa
 
 def attach(client: Client, container: str) -> None:
     """Have the router attach a container of a lab, with a name."""
-    client.value(
+    client.request_json(
         "PUT",
         "attachment",
         container,

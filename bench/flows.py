@@ -138,7 +138,7 @@ def measure(given: argparse.Namespace) -> Result:
         measured, conntrack = _processor(side, given.seconds)
         before = usage(side.router).own_mib
         side.connect(PAIRS, first=FIRST_PORT)
-        Client(side.lab.socket("h1")).value("GET", "flows")
+        Client(side.lab.socket("h1")).request_json("GET", "flows")
         grown = usage(side.router).own_mib - before
         shown = [_denial(side, place) for _ in range(3)]
     return Result(
@@ -209,7 +209,7 @@ def _denial(side: Side, place: Path) -> float:
 
 def _denied(client: Client) -> int:
     """Return how many connections were denied so far."""
-    report = client.value("GET", "flows", query={"denied": "true"})
+    report = client.request_json("GET", "flows", query={"denied": "true"})
     assert isinstance(report, dict)
     return sum(flow["Connections"] for flow in report["Flows"])
 

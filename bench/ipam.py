@@ -111,7 +111,7 @@ def _service(store: Store) -> IpamService:
     """Return an allocator that owns the whole default range, alone in its mesh."""
     from weave.addresses import parse_network
     from weave.config.options import DEFAULT_RANGE
-    from weave.ipam import IpamService, Seed
+    from weave.ipam import IpamService, SeedMode
     from weave.names import parse_peer_name
 
     me = parse_peer_name("7a:00:00:00:00:01")
@@ -119,7 +119,7 @@ def _service(store: Store) -> IpamService:
         me=me,
         range_=parse_network(DEFAULT_RANGE),
         default_subnet=None,
-        init=Seed((me,)),
+        init=SeedMode((me,)),
         store=store,
         publish=lambda _key, _value: None,
         send=lambda _peer, _payload: None,

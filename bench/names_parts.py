@@ -17,7 +17,7 @@ from statistics import median
 
 import trio
 
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
+from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import (
     CidrPeer,
@@ -89,7 +89,7 @@ def _resolve(server: str, word: str) -> str:
 
 async def load(names: int) -> None:
     """Load a policy of many names into the kernel, once for each line; print how long it took."""
-    prepare_bridge()
+    enable_bridge_netfilter()
     wanted = [f"n{number}.example.org" for number in range(names)]
     pod = Pod("default", "web", {}, (ip_address("10.32.0.1"),))
     rules = (

@@ -97,7 +97,9 @@ class _Runtime:
         """Say which pods there are, as the agent does."""
         extra = {"interface": "net1", "network": "bench/lan", "configuration": self._lan}
         pods = [{"pod": "bench/plain", "uid": "1-1"}, {"pod": "bench/selecting", "uid": "1-1", "interfaces": [extra]}]
-        self._lab.client("h1").value("POST", "pods", body={"changed": pods, "used": True, "begins": True, "ends": True})
+        self._lab.client("h1").request_json(
+            "POST", "pods", body={"changed": pods, "used": True, "begins": True, "ends": True}
+        )
 
     def sides(self) -> dict[str, Callable[[], float]]:
         """Return what adds and deletes a container and returns how long ADD took."""

@@ -19,7 +19,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.npc.kernel import nft
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
+from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.main import tune_gc
 from weave.npc.policy.model import (
@@ -159,7 +159,7 @@ def _resident() -> float:
 async def main(words: list[str]) -> None:
     pods, policies, here = int(words[0]), int(words[1]), json.loads(words[2])
     cluster, local = big_cluster(pods, policies, {name: ip_address(text) for name, text in here.items()})
-    prepare_bridge()
+    enable_bridge_netfilter()
     tune_gc()
     with PolicyNetlink() as kernel:
         host = Host(cluster, local, Enforcer(EnforcerOptions(), kernel))

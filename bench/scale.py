@@ -121,7 +121,7 @@ def _spent(pid: int, job: Callable[[], None]) -> float:
 
 def _read_metrics(lab: Lab) -> None:
     for _ in range(READINGS):
-        lab.client("h1").call("GET", "metrics")
+        lab.client("h1").request_or_raise("GET", "metrics")
 
 
 @contextmanager

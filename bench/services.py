@@ -23,7 +23,7 @@ from bench.stats import interleaved, median, paired_ratio
 from weave.addresses import parse_address
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.slots import assign_slots
-from weave.features.services.namespaces import Client
+from weave.features.services.namespaces import ServiceClient
 from weave.features.services.tables import ClientBalancerTables
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
@@ -169,7 +169,9 @@ def _change_one(lab: Lab, numbers: range, rounds: int) -> list[float]:
     """
 
     def put(number: int, target: int) -> None:
-        client.call("PUT", "service", f"s{number}", query={"ports": f"80:{target}", "of": "server", "check": "none"})
+        client.request_or_raise(
+            "PUT", "service", f"s{number}", query={"ports": f"80:{target}", "of": "server", "check": "none"}
+        )
 
     client, router, costs = lab.client("h2"), load(lab.name).hosts["h2"].router, []
     assert router is not None
@@ -194,7 +196,7 @@ async def _change(count: int) -> tuple[list[float], list[float]]:
         for number in range(count):
             descriptor = new_namespace()
             opened.callback(os.close, descriptor)
-            clients.append(Client("", f"c{number}", str(number), (), Path(f"/proc/self/fd/{descriptor}")))
+            clients.append(ServiceClient("", f"c{number}", str(number), (), Path(f"/proc/self/fd/{descriptor}")))
         await tables.track_clients(clients, is_complete=True)
         for turn in range(9):
             began, processor = time.perf_counter(), time.process_time()

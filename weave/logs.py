@@ -107,7 +107,7 @@ class RateLimit:
 
     burst: int = 5
     interval_s: float = 10.0
-    max_kinds: int = 1024
+    max_event_kinds: int = 1024
     """The maximum number of tracked event kinds (remote input can create kinds). Further kinds share one limit."""
     _windows: dict[str, tuple[float, int]] = field(default_factory=dict)
 
@@ -116,11 +116,11 @@ class RateLimit:
 
         Otherwise return how many events of this kind were suppressed since the last one that was logged.
         """
-        if kind not in self._windows and len(self._windows) >= self.max_kinds:
+        if kind not in self._windows and len(self._windows) >= self.max_event_kinds:
             self._windows = {
                 known: window for known, window in self._windows.items() if now - window[0] < self.interval_s
             }
-            kind = kind if len(self._windows) < self.max_kinds else ""
+            kind = kind if len(self._windows) < self.max_event_kinds else ""
         started, count = self._windows.get(kind, (now, 0))
         if now - started >= self.interval_s:
             self._windows[kind] = (now, 1)

@@ -238,7 +238,7 @@ def test_values_become_the_options_of_the_programs():
             "extraArgs": ["--resolv-conf", "/it's a file"],
         }
     )
-    assert (options.range, settings.mtu, options.network_namespaces) == ("10.48.0.0/16,fd00:a::/64", 1400, ("*",))
+    assert (options.ipam_range, settings.mtu, options.network_namespaces) == ("10.48.0.0/16,fd00:a::/64", 1400, ("*",))
     assert (sorted(options.external_pools.pools), options.external_pools.is_default_class) == (
         ["inner", "public"],
         False,

@@ -77,13 +77,13 @@ class Controllers:
 
     def status(self, host: str) -> dict[str, Any]:
         """Return what a controller says of itself."""
-        value = Client(self.socket(host)).value("GET", "policy", "status")
+        value = Client(self.socket(host)).request_json("GET", "policy", "status")
         assert isinstance(value, dict)
         return value
 
     def metrics(self, host: str) -> str:
         """Return the metrics of a controller."""
-        return Client(self.socket(host)).call("GET", "metrics").text
+        return Client(self.socket(host)).request_or_raise("GET", "metrics").text
 
     def until(self, host: str, holds: Callable[[dict[str, Any]], object], otherwise: str) -> dict[str, Any]:
         """Wait until something holds in the status of a controller."""
@@ -111,7 +111,7 @@ class Controllers:
 
     def revisions(self, host: str) -> list[str]:
         """Return which sets of policies a controller enforces."""
-        value = Client(self.socket(host)).value("GET", "policy", "state")
+        value = Client(self.socket(host)).request_json("GET", "policy", "state")
         assert isinstance(value, dict)
         return [
             manifest["metadata"]["name"]

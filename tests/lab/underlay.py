@@ -34,7 +34,7 @@ def move_to_ipv6(lab: Lab, host: str) -> None:
 
 def connect6(lab: Lab, host: str, *others: str) -> None:
     """Have the router of a host dial the IPv6 addresses of others."""
-    lab.client(host).call(
+    lab.client(host).request_or_raise(
         "POST",
         "connect",
         body={"peer": [f"[{address6(other)}]" for other in others], "replace": True},

@@ -109,7 +109,7 @@ class World:
 
     def attach(self, host: str, box: Box) -> tuple[str, str]:
         """Attach a container without the cost of a command; return its first address and its MAC."""
-        done = self.lab.client(host).value("PUT", "attachment", box.netns, body={"netns": str(box.path)})
+        done = self.lab.client(host).request_json("PUT", "attachment", box.netns, body={"netns": str(box.path)})
         assert isinstance(done, dict)
         return done["addresses"][0], done["mac"]
 
@@ -189,7 +189,7 @@ class World:
         try:
             yield Box(netns)
         finally:
-            self.lab.client(host).call("DELETE", "attachment", netns)
+            self.lab.client(host).request_or_raise("DELETE", "attachment", netns)
             if netns in kernel.namespaces(netns):
                 kernel.delete_namespace(netns)
 

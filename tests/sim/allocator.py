@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 from tests.sim.world import InvariantBroken
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import Consensus, Observer
+from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode
 from weave.ipam.core import IpamCore
-from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
+from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestCompleted, SendTo
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.intervals import IntervalSet
 from weave.mesh.effects import CloneStateChanged, IncarnationBumped, ResumedFromSuspend, UnknownSelfOriginatedEntries
@@ -139,7 +139,7 @@ class Allocator:
             me=node.name,
             range_=ledger.range,
             default_subnet=None,
-            init=Observer() if node.ip in ledger.observers else Consensus(ledger.electors),
+            init=ObserverMode() if node.ip in ledger.observers else ConsensusMode(ledger.electors),
             rng=node.world.rng(f"allocator {node.ip} {node.life}"),
             stored={table: node.disk.read(table) for table in table_names(ledger.range.version)},
             is_copied=node.is_copied,
@@ -271,7 +271,7 @@ class Allocator:
                     self.node.publish(CHANNEL, key, value)
                 case SendTo(peer, payload):
                     self.node.send(peer, KIND, payload)
-                case Answer(request, outcome):
+                case RequestCompleted(request, outcome):
                     self._answered(request, outcome)
                 case Persist():
                     pass

@@ -67,7 +67,7 @@ def run_check(site: Deployment, host: str, query: Mapping[str, str], ignored: Co
     Warnings about the subjects in `ignored` do not count.
     """
     try:
-        report: Any = site.lab.client(host).value("GET", "check", query=query, timeout_s=TIMEOUT_S)
+        report: Any = site.lab.client(host).request_json("GET", "check", query=query, timeout_s=TIMEOUT_S)
     except Refused as exc:
         return Answer("broken" if exc.reason == "not-found" else "an error", str(exc))
     counted = [

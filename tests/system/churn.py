@@ -120,7 +120,7 @@ def attach_and_detach(net: World, boxes: list[Box], cycles: int) -> None:
     for number in range(cycles):
         box = boxes[number % len(boxes)]
         net.attach("h1", box)
-        net.lab.client("h1").call("DELETE", "attachment", box.netns)
+        net.lab.client("h1").request_or_raise("DELETE", "attachment", box.netns)
 
 
 def wait_for_endpoints(net: World, endpoints: int) -> None:

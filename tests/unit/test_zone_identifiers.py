@@ -103,7 +103,7 @@ def test_a_stored_request_loses_its_zone() -> None:
     spec = decode_spec(
         pack({"container": "web", "interface": "ethwe", "fqdns": [], "labels": {}, "addresses": ["fd00::50%eth0/64"]})
     )
-    assert spec.requests == tuple(parse_address_requests([str(IPv6Interface("fd00::50/64"))]))
+    assert spec.address_requests == tuple(parse_address_requests([str(IPv6Interface("fd00::50/64"))]))
 
 
 def test_a_link_local_name_server_is_usable_but_stays_out_of_rulesets() -> None:

@@ -72,7 +72,7 @@ class World:
             await trio.to_thread.run_sync(kernel.add_namespace, container)
             made = await trio.to_thread.run_sync(
                 partial(
-                    self.lab.client(host).value,
+                    self.lab.client(host).request_json,
                     "PUT",
                     "attachment",
                     container,

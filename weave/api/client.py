@@ -67,7 +67,7 @@ class Client:
 
     def report(self) -> "Report":
         """Fetch the router's full state (`GET /report`)."""
-        return cast("Report", self.value("GET", "report"))
+        return cast("Report", self.request_json("GET", "report"))
 
     def request(
         self,
@@ -92,7 +92,7 @@ class Client:
         data = encode_request(method, path, accept=accept, content_type=content_type, body=payload)
         return exchange(self.socket_path, data, timeout_s)
 
-    def call(
+    def request_or_raise(
         self,
         method: str,
         *words: str,
@@ -107,7 +107,7 @@ class Client:
             raise _response_to_api_error(answer)
         return answer
 
-    def value(
+    def request_json(
         self,
         method: str,
         *words: str,
@@ -116,8 +116,14 @@ class Client:
         timeout_s: float = DEFAULT_TIMEOUT_S,
     ) -> object:
         """Return the JSON value of a successful response, None if the response has no body."""
-        answer = self.call(method, *words, query=query, body=body, accept="application/json", timeout_s=timeout_s)
+        answer = self.request_or_raise(
+            method, *words, query=query, body=body, accept="application/json", timeout_s=timeout_s
+        )
         return decode_json(answer)
+
+    # Backward-compatible aliases.
+    call = request_or_raise
+    value = request_json
 
     def server_pid(self) -> int:
         """Return the PID of the process that listens on the socket; raise `Unreachable` if there is none."""

@@ -40,7 +40,7 @@ class AttachSpec:
     netns: Path
     """The path of the network namespace: `/proc/123/ns/net`, `/run/netns/blue`."""
     interface: str = DEFAULT_INTERFACE
-    requests: tuple[AddressRequest, ...] = (DEFAULT_REQUEST,)
+    address_requests: tuple[AddressRequest, ...] = (DEFAULT_REQUEST,)
     """Never empty."""
     fqdns: tuple[str, ...] = ()
     """Names to register, each with all addresses. The router refuses or ignores a name outside its domain."""
@@ -209,7 +209,7 @@ class HostExposureApi(Protocol):
 class CniServerApi(Protocol):
     """Serves CNI requests."""
 
-    async def answer(self, plugin: str, body: bytes) -> tuple[int, str]:
+    async def handle_request(self, plugin: str, body: bytes) -> tuple[int, str]:
         """Handle a request to a CNI plugin; return the exit status and the output of its executable.
 
         `weave.cni.request` describes the formats. A CNI error is returned as output, not raised.
@@ -236,7 +236,7 @@ class ServiceNamesApi(Protocol):
 class SupportBundlesApi(Protocol):
     """Collects support bundles: the files to attach to a bug report."""
 
-    async def all_hosts(self) -> Mapping[str, Mapping[str, str]]:
+    async def collect_from_all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         """Collect the report, logs and kernel state of each host; return them as `{host: {file name: text}}`."""
 
 
@@ -244,7 +244,7 @@ class DiagnosisApi(Protocol):
     """Runs `weave check` and `weave trace`. A source or destination is an address, host, pod, container or DNS name."""
 
     @property
-    def bundles(self) -> SupportBundlesApi:
+    def support_bundles(self) -> SupportBundlesApi:
         """Return the collector of support bundles."""
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
@@ -259,7 +259,7 @@ class DiagnosisApi(Protocol):
         state.
         """
 
-    async def policies(self, address: str) -> Sequence[object] | None:
+    async def policies_selecting(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
 
 
@@ -329,7 +329,7 @@ class Control(Protocol):
     """The operations that a running router offers to the control API."""
 
     @property
-    def ready(self) -> bool:
+    def is_ready(self) -> bool:
         """Return whether peers can connect and containers can be attached."""
 
     @property
@@ -347,16 +347,16 @@ class Control(Protocol):
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:
         """Add peer addresses (`host[:port]`) to connect to, or replace all of them; persist the list."""
 
-    async def forget(self, targets: Sequence[str]) -> None:
+    async def forget_targets(self, targets: Sequence[str]) -> None:
         """Remove peer addresses from the list to connect to; ignore addresses that are not listed."""
 
     def invite(self) -> Invitation:
         """Create a one-time invitation with which a new host can join the network. It expires after a few minutes."""
 
-    async def takeover(self, peer: str) -> int:
+    async def take_over_ranges(self, peer: str) -> int:
         """Take over the IPAM ranges of a dead peer, given by name or nickname; return the number of addresses."""
 
-    async def hand_over(self) -> None:
+    async def hand_over_ranges(self) -> None:
         """Hand this host's IPAM ranges over to another peer, before this host leaves the network permanently."""
 
     async def stop(self, *, wipe: bool) -> None:
@@ -391,10 +391,10 @@ class Control(Protocol):
         When this becomes true, the generation number that the method `endpoints` returns increases.
         """
 
-    def cluster(self) -> LocalCluster | None:
+    def local_cluster(self) -> LocalCluster | None:
         """Return the name and the IPAM ranges of the local cluster; None without `--cluster-name`."""
 
-    async def joined_generation(self, after: int | None) -> int:
+    async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
         """Wait for a change to the endpoints of other clusters; return their new generation number.
 
         `after` is the generation number that the caller already has.
@@ -406,7 +406,7 @@ class Control(Protocol):
     async def release(self, owner_id: str, address: IPAddress | None) -> None:
         """Release one address of a container, or all; raise `NotFound` if the address is not allocated."""
 
-    async def name_service(self) -> IPAddress:
+    async def ensure_dns_server_address(self) -> IPAddress:
         """Return the address of this host's DNS server. Assign a bridge address first if necessary."""
 
     async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:

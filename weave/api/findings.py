@@ -96,7 +96,7 @@ class FindingType:
     severity: Severity
     cause: str
     remedy: str = ""
-    command: str = ""
+    fix_command: str = ""
     evidence: str = ""
     is_safe_to_fix: bool = False
 
@@ -129,7 +129,7 @@ class FindingType:
         return (
             self.cause.format_map(fields),
             self.remedy.format_map(fields),
-            self.command.format_map(fields),
+            self.fix_command.format_map(fields),
             self.evidence.format_map(fields),
         )
 

@@ -17,7 +17,7 @@ class VirtualServer:
 
     name: str
     address: IPAddress
-    ports: Mapping[tuple[str, int], int] = field(default_factory=dict, hash=False)
+    target_ports: Mapping[tuple[str, int], int] = field(default_factory=dict, hash=False)
     """The backends' port, by protocol and port. A port range is listed with its first port."""
     port_ranges: tuple[tuple[str, range], ...] = ()
     """The protocol and the ports of each port range. The backends listen on the same ports."""
@@ -36,10 +36,10 @@ class VirtualServer:
     def target_port(self, protocol: str, port: int) -> int | None:
         """Return the backend port to which a port of this virtual server is DNATed; None if it is not forwarded."""
         is_in_range = any(protocol == name and port in ports for name, ports in self.port_ranges)
-        return port if is_in_range else self.ports.get((protocol, port))
+        return port if is_in_range else self.target_ports.get((protocol, port))
 
     def untested_port_warnings(self) -> list[Finding]:
-        """Return a warning for each port range, because probing `ports` tests only the first port of a range."""
+        """Return a warning for each port range, because probing `target_ports` tests only the first port of a range."""
         return [
             codes.PORT_RANGE_NOT_TESTED.finding(protocol=protocol, first_port=ports[0], last_port=ports[-1])
             for protocol, ports in self.port_ranges

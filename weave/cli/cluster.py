@@ -42,10 +42,10 @@ def name_(name: str | None, network_range: str | None, undo: bool) -> None:
     if undo == (name is not None) or (undo and network_range is not None):
         raise click.UsageError("specify either NAME or --undo")
     if name is None:
-        response = client().value("DELETE", "clusters", "name")
+        response = client().request_json("DELETE", "clusters", "name")
     else:
         range_field = {} if network_range is None else {"network_range": network_range}
-        response = client().value("PUT", "clusters", "name", body={"name": name, **range_field})
+        response = client().request_json("PUT", "clusters", "name", body={"name": name, **range_field})
     assert isinstance(response, dict)
     _wait_for_restart()
     click.echo("the other routers restart within about a minute; `weave status` shows a host's cluster")
@@ -63,7 +63,7 @@ def _wait_for_restart() -> None:
     while time.monotonic() < deadline:
         time.sleep(RESTART_POLL_S)
         with suppress(WeaveError):  # the router is stopping or starting
-            if client().value("GET", "clusters", "name") == {"restart_pending": False}:
+            if client().request_json("GET", "clusters", "name") == {"restart_pending": False}:
                 return
     raise EnvironmentFailure("the change is stored, but this host's router has not restarted; see `weave status`")
 
@@ -75,7 +75,7 @@ def invite(as_json: bool) -> None:
 
     The token is a secret: it gives the other cluster the password of this network. It is valid once, for 10 minutes.
     """
-    invitation = client().value("POST", "clusters", "invite")
+    invitation = client().request_json("POST", "clusters", "invite")
     assert isinstance(invitation, dict)
     if as_json:
         print_json(invitation)
@@ -134,11 +134,11 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
                 root, (), _merge_join_settings(root, network, options_of(request, network))
             )
         else:
-            clusters.check_options(request, network)
+            clusters.check_joined_cluster_options(request, network)
 
-    request, network = clusters.redeem(request, read_invitation_token(hosts[0], INVITE), validate)
+    request, network = clusters.redeem_invitation(request, read_invitation_token(hosts[0], INVITE), validate)
     if report is not None and (inviter := clusters.find_inviting_cluster_if_removed(report, network)) is not None:
-        client().call("POST", "clusters", "readmit", body={"cluster": str(inviter)})
+        client().request_or_raise("POST", "clusters", "readmit", body={"cluster": str(inviter)})
     if request.needs_range:
         click.echo(f"weave: this cluster has the range {clusters.format_cluster_ranges(request.cluster)}", err=True)
     if save_password is None:
@@ -248,9 +248,9 @@ def _save_password_and_print_options(
 def list_clusters(as_json: bool) -> None:
     """List the clusters with their ranges, states and reachable hosts."""
     if as_json:
-        print_json(client().value("GET", "clusters"))
+        print_json(client().request_json("GET", "clusters"))
     else:
-        click.echo(client().call("GET", "clusters").text, nl=False)
+        click.echo(client().request_or_raise("GET", "clusters").text, nl=False)
 
 
 @cluster.command(epilog="Example: weave cluster services")
@@ -258,9 +258,9 @@ def list_clusters(as_json: bool) -> None:
 def services(as_json: bool) -> None:
     """List the services that this cluster imports, with their IPs and their backends in each cluster."""
     if as_json:
-        print_json(client().value("GET", "imports"))
+        print_json(client().request_json("GET", "imports"))
     else:
-        click.echo(client().call("GET", "imports").text, nl=False)
+        click.echo(client().request_or_raise("GET", "imports").text, nl=False)
 
 
 @cluster.command(epilog="Example: weave cluster leave")
@@ -271,7 +271,7 @@ def leave(name: str | None) -> None:
     All hosts remove the routes, names and endpoints between that cluster and the others. The cluster keeps working by
     itself. It still knows the network's password; `weave revoke --cluster NAME` replaces the password.
     """
-    response = client().value("POST", "clusters", "leave", body={} if name is None else {"name": name})
+    response = client().request_json("POST", "clusters", "leave", body={} if name is None else {"name": name})
     assert isinstance(response, dict)
     if response["unreachable"]:
         click.echo(

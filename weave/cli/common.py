@@ -43,7 +43,7 @@ def secondary_interfaces() -> list[dict[str, Any]]:
 def fetch_list_if_supported(path: str) -> list[Any]:
     """Fetch a list from the API; empty if the router is too old to serve that path."""
     try:
-        response = client().value("GET", path)
+        response = client().request_json("GET", path)
     except Refused as error:
         if error.status == 404:
             return []

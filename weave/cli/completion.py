@@ -33,7 +33,7 @@ def complete_from_report(kind: str) -> Complete:
 
         client = Client(cast("str | None", ctx.find_root().params.get("socket")))
         try:
-            report = client.value("GET", "report", timeout_s=RESPONSE_TIMEOUT_S)
+            report = client.request_json("GET", "report", timeout_s=RESPONSE_TIMEOUT_S)
         except WeaveError:
             return []
         return [word for word in getattr(words, kind)(report) if word.startswith(incomplete)]

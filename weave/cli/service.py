@@ -113,7 +113,7 @@ def add(
         "exclude_hosts": list(exclude_hosts),
         "outside": list(external_ips),
     }  # older routers know only this field name
-    reply = client().value(
+    reply = client().request_json(
         "PUT",
         "service",
         name,
@@ -139,14 +139,14 @@ def add(
 def list_services(as_json: bool) -> None:
     """List the services and the state of their backends."""
     if as_json:
-        print_json(client().value("GET", "service"))
+        print_json(client().request_json("GET", "service"))
         return
     if (screen := detect_terminal()) is None:
-        click.echo(client().call("GET", "service", accept="text/plain").text, nl=False)
+        click.echo(client().request_or_raise("GET", "service", accept="text/plain").text, nl=False)
         return
     from weave.cli.service_tables import service_tables
 
-    services = cast("list[ServiceReport]", client().value("GET", "service"))
+    services = cast("list[ServiceReport]", client().request_json("GET", "service"))
     vips = {vip["Address"]: vip for row in services for vip in row["Outside"]}
     click.echo("\n".join(service_tables(services, [*vips.values()], screen)))
 
@@ -162,7 +162,7 @@ def drain(name: str, container: str, undo: bool) -> None:
     --undo, also across restarts of the container and of weave.
     """
     body = {"container": find_container_id(container, is_local=False) or container, "undo": undo}
-    report = cast("ServiceReport", client().value("POST", "service", name, "drain", body=body))
+    report = cast("ServiceReport", client().request_json("POST", "service", name, "drain", body=body))
     if not undo and all(backend["State"] != "up" for backend in report["Backends"]):
         click.echo(
             f"warning: the service {name} has no other backend that is up, so it refuses new connections; to "
@@ -178,4 +178,4 @@ def drain(name: str, container: str, undo: bool) -> None:
 def rm(names: Sequence[str]) -> None:
     """Remove services from all hosts. The backends keep running."""
     for name in names:
-        client().call("DELETE", "service", name)
+        client().request_or_raise("DELETE", "service", name)

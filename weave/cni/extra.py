@@ -26,7 +26,7 @@ class SecondaryInterface:
     """The interface name inside the container."""
     network: str
     """The network name: a NetworkAttachmentDefinition such as `shop/cameras`, or the name in the CNI config."""
-    chain: PluginChain
+    plugin_chain: PluginChain
     capabilities: Values = field(default_factory=dict, hash=False)
     """The requested capabilities: `ips`, `mac`, `portMappings`, `bandwidth` and others."""
     args: Values = field(default_factory=dict, hash=False)
@@ -56,7 +56,7 @@ class SecondaryInterface:
         return {
             "interface": self.interface,
             "network": self.network,
-            "configuration": self.chain.to_conflist,
+            "configuration": self.plugin_chain.to_conflist,
             "capabilities": dict(self.capabilities),
             "args": dict(self.args),
             "gateways": [str(gateway) for gateway in self.gateways],

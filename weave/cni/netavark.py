@@ -51,7 +51,7 @@ class PortMapping:
     """None matches all host addresses; 0.0.0.0 and :: match all host addresses of one family."""
     host_port: int
     container_port: int
-    count: int = 1
+    port_count: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +246,7 @@ def read_port_mappings(request: JsonFields) -> tuple[PortMapping, ...]:
         mappings += [
             PortMapping(protocol, mapping.address("host_ip"), host_port, port, count) for protocol in protocols
         ]
-    if sum(mapping.count for mapping in mappings) > len(PROTOCOLS) * MAX_PORT:
+    if sum(mapping.port_count for mapping in mappings) > len(PROTOCOLS) * MAX_PORT:
         raise invalid_config_error(f"a container can publish at most {len(PROTOCOLS) * MAX_PORT} ports")
     return tuple(mappings)
 

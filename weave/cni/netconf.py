@@ -65,7 +65,7 @@ class RateLimitConf:
     """The bandwidth limit of one direction: the rate in bit/s and the burst size in bits; 0 means no limit."""
 
     rate_bps: int = 0
-    burst: int = 0
+    burst_bits: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -113,7 +113,7 @@ class JsonFields:
         """Parse the value of a JSON key as an IP address; None if the key is absent."""
         return self._parse_value(key, parse_address)
 
-    def interface(self, key: str) -> IPInterface | None:
+    def get_ip_interface(self, key: str) -> IPInterface | None:
         """Parse the value of a JSON key as an IP address with prefix length; None if the key is absent."""
         return self._parse_value(key, parse_interface)
 

@@ -140,7 +140,7 @@ def _read_legacy_result(fields: JsonFields) -> CniResult:
 
 
 def _read_required_cidr(entry: JsonFields, key: str) -> IPInterface:
-    interface = entry.interface(key)
+    interface = entry.get_ip_interface(key)
     if interface is None:
         raise invalid_config_error(f"{entry.key_path(key)} is missing")
     return interface

@@ -28,7 +28,7 @@ from weave.defaults import DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_RESOLV_CONF_BYTES
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import Consensus, InitMode, Observer, Seed
+from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, SeedMode
 from weave.mesh.limits import MAX_ADDRESSES, MAX_OWNERS
 from weave.names import PeerName, parse_peer_name
 from weave.net.crypt.limits import PROBE_PORT_OFFSET
@@ -394,14 +394,14 @@ def _parse_ipalloc_init(text: str | None, targets: int) -> InitMode:
     """Parse `--ipalloc-init`. By default, the IPAM consensus expects this host plus one host per peer argument."""
     mode, _, argument = (text or "consensus").partition("=")
     if mode == "observer" and not argument:
-        return Observer()
+        return ObserverMode()
     if mode == "seed" and argument:
-        return Seed(tuple(sorted({parse_peer_name(name) for name in argument.split(",")})))
+        return SeedMode(tuple(sorted({parse_peer_name(name) for name in argument.split(",")})))
     if mode == "consensus":
         if not argument:
-            return Consensus(targets + 1)
+            return ConsensusMode(targets + 1)
         if argument.isdecimal() and 0 < int(argument) <= MAX_OWNERS:
-            return Consensus(int(argument))
+            return ConsensusMode(int(argument))
     raise LocalError(
         f"--ipalloc-init {text!r} should be consensus, consensus=N (up to {MAX_OWNERS} hosts), "
         "seed=PEERNAME,... or observer"

@@ -38,7 +38,7 @@ class ContainerDnsView:
         self._record_store = record_store
         self._rotations = count()
 
-    def reply(self, data: bytes, networks: Collection[str]) -> bytes | None:
+    def answer_query(self, data: bytes, networks: Collection[str]) -> bytes | None:
         """Answer a DNS query from a container on `networks`; return None if its name server should answer."""
         try:
             query = parse_query(data)

@@ -56,12 +56,12 @@ class ForwardedQuery:
     query: Query
     max_bytes: int
     """The size of the largest reply that the client accepts."""
-    alias: CnameQuery | None = None
+    cname_query: CnameQuery | None = None
     """The client's original query, if `query` is for a CNAME target."""
 
     def build_client_reply(self, reply: bytes) -> bytes:
         """Return the reply for the client: the upstream reply, preceded by the local CNAME chain if there is one."""
-        return reply if self.alias is None else self.alias.merge_reply(reply)
+        return reply if self.cname_query is None else self.cname_query.merge_reply(reply)
 
 
 class RoundRobinReplies:
@@ -266,7 +266,7 @@ class Responder:
 
     def cache_forwarded_reply(self, forward: ForwardedQuery, data: bytes, reply: bytes, *, expires_at: float) -> None:
         """Cache the encoded reply to a forwarded query until the given expiry time."""
-        query = forward.query if forward.alias is None else forward.alias.query
+        query = forward.query if forward.cname_query is None else forward.cname_query.query
         if self.native_cache is not None and self._is_cacheable(query, data):
             self.native_cache.put(data, len(query.question) - 4, [reply], FORWARDED, expires_at=expires_at)
 

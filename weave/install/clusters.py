@@ -23,14 +23,14 @@ from weave.wire import Plain
 __all__ = [
     "JoinRequest",
     "JoinSettings",
-    "check_options",
+    "check_joined_cluster_options",
     "cluster_options",
     "find_inviting_cluster_if_removed",
     "format_cluster_ranges",
     "join_request",
     "option_mismatch_warnings",
     "parse_ranges",
-    "redeem",
+    "redeem_invitation",
     "require_ranges",
     "save_password",
 ]
@@ -55,7 +55,7 @@ class JoinRequest:
     version: int = 0
     """The version of the cluster's registry entry, if the cluster has been in a network before."""
     has_password: bool = False
-    peer: str = ""
+    local_peer_name: str = ""
     """The peer name of the local router; empty if the router is not running."""
     cluster_id: str = ""
     """The cluster's ID, if the cluster has joined before and may need a new password."""
@@ -117,7 +117,7 @@ def _used_ranges(report: Report) -> tuple[IPNetwork, ...]:
     return tuple(parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
 
 
-def redeem(request: JoinRequest, token: str, validate: Validator) -> tuple[JoinRequest, JoinSettings]:
+def redeem_invitation(request: JoinRequest, token: str, validate: Validator) -> tuple[JoinRequest, JoinSettings]:
     """Redeem the invitation token, which registers this cluster; return the final request and the network's settings.
 
     If `validate` raises `LocalError` for the inviting host's options, or if either host refuses the handshake, the
@@ -162,7 +162,7 @@ def _fetch_settings(request: JoinRequest, token: str, validate: Validator) -> Jo
     features: dict[str, Plain] = {
         CLUSTER: str(request.cluster),
         JOIN_VERSION: request.version,
-        JOINING_PEER: request.peer,
+        JOINING_PEER: request.local_peer_name,
     }
     if request.cluster_id:
         features[CLUSTER_ID] = request.cluster_id
@@ -182,12 +182,12 @@ def _offered_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
     return parse_ranges(offer)
 
 
-def check_options(request: JoinRequest, network: JoinSettings) -> None:
+def check_joined_cluster_options(request: JoinRequest, network: JoinSettings) -> None:
     """Raise `LocalError` if a router that is not a systemd service would refuse the options of the joined cluster."""
     options = {"--ipalloc-range": format_cluster_ranges(request.cluster), **cluster_options(request, network)}
     validation.check_host_networks(
         parse_settings([f"{name}={value}" for name, value in options.items()], {}),
-        is_new_range=not request.peer,
+        is_new_range=not request.local_peer_name,
         is_new_network=not request.version,
     )
 

@@ -148,7 +148,7 @@ def restart() -> None:
     _systemctl("restart", "weave")
 
 
-def service_state() -> str:
+def systemd_service_state() -> str:
     """Return systemd's state of the service, such as `active`, `activating`, `inactive` or `failed`."""
     return subprocess.run(
         ["systemctl", "is-active", "weave"], capture_output=True, text=True, check=False

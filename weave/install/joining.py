@@ -29,7 +29,7 @@ from weave.wire import Plain
 __all__ = [
     "JOINING_PEER",
     "JoinSettings",
-    "check_host",
+    "check_peer_address",
     "fetch_hello",
     "fetch_settings",
     "find_token",
@@ -44,7 +44,7 @@ Check = Callable[[Hello], RefusalReason | None]
 """Inspects the inviting router before the token is used. It may return a refusal, or raise `LocalError`."""
 
 
-def check_host(host: str) -> None:
+def check_peer_address(host: str) -> None:
     """Raise `LocalError` if the argument is not a valid peer address (`host[:port]`)."""
     normalize_address(host, DEFAULT_CONTROL_PORT)
 

@@ -11,7 +11,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork, int_to_address, i
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Block:
+class AddressBlock:
     """The addresses from `start` up to (excluding) `end`."""
 
     start: int
@@ -22,10 +22,10 @@ class Block:
         """Return the first address after the block."""
         return self.start + self.size
 
-    def halves(self) -> tuple["Block", "Block"]:
+    def halves(self) -> tuple["AddressBlock", "AddressBlock"]:
         """Return both halves of a block, which must have at least two addresses."""
         half = self.size // 2
-        return Block(self.start, half), Block(self.start + half, half)
+        return AddressBlock(self.start, half), AddressBlock(self.start + half, half)
 
 
 def is_aligned(start: int, size: int) -> bool:
@@ -33,22 +33,22 @@ def is_aligned(start: int, size: int) -> bool:
     return start >= 0 and size > 0 and size & (size - 1) == 0 and start & (size - 1) == 0
 
 
-def blocks_between(start: int, end: int) -> Iterator[Block]:
+def blocks_between(start: int, end: int) -> Iterator[AddressBlock]:
     """Yield the smallest number of blocks that cover exactly the addresses from `start` up to (excluding) `end`."""
     while start < end:
         most = 1 << ((end - start).bit_length() - 1)
         size = min(start & -start, most) if start else most
-        yield Block(start, size)
+        yield AddressBlock(start, size)
         start += size
 
 
-def largest_block(start: int, end: int, max_addresses: int) -> Block | None:
+def largest_block(start: int, end: int, max_addresses: int) -> AddressBlock | None:
     """Return the largest CIDR block of up to `max_addresses` addresses in an interval, preferring higher addresses."""
     size = 1 << (min(end - start, max_addresses).bit_length() - 1) if min(end - start, max_addresses) > 0 else 0
     while size:
         aligned = (end - size) & -size
         if aligned >= start:
-            return Block(aligned, size)
+            return AddressBlock(aligned, size)
         size >>= 1
     return None
 
@@ -61,7 +61,7 @@ class AllocationRange:
         self.family = network.version
         self.bits = network.max_prefixlen
         self.address_bytes = self.bits // 8
-        self.block = Block(int(network.network_address), network.num_addresses)
+        self.block = AddressBlock(int(network.network_address), network.num_addresses)
         self.start = self.block.start
         self.end = self.block.end
 
@@ -85,11 +85,11 @@ class AllocationRange:
         """Convert an integer to an IP address with this prefix length."""
         return ip_interface((number, prefix))
 
-    def prefix_length(self, block: Block) -> int:
+    def prefix_length(self, block: AddressBlock) -> int:
         """Return the prefix length of a block."""
         return self.bits - (block.size.bit_length() - 1)
 
-    def to_cidr(self, block: Block) -> str:
+    def to_cidr(self, block: AddressBlock) -> str:
         """Return a block in CIDR notation."""
         return f"{self.to_address(block.start)}/{self.prefix_length(block)}"
 

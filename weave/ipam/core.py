@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 from store.changes import Change
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.bootstrap import RingBootstrap
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
-from weave.ipam.bootstrap.modes import InitMode, Seed
+from weave.ipam.bootstrap.modes import InitMode, SeedMode
 from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.effects import Effect
 from weave.ipam.encoding.entries import (
@@ -73,7 +73,7 @@ class IpamCore(IpamStatus):
         for address, allocation in state.allocations:
             space.allocate(address, allocation)
         for address, peer in state.reservations:
-            space.reserve(address, peer)
+            space.reserve_for_peer(address, peer)
         self._outbox = PendingEffects(address_range)
         super().__init__(
             me,
@@ -86,7 +86,7 @@ class IpamCore(IpamStatus):
         self._rng = rng
         self._init = init
         self._keys = GossipKeyCodec(address_range)
-        self._early_ranges: dict[tuple[PeerName, Block], RangeEntry] = {}
+        self._early_ranges: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
         """Ranges that peers published before this peer had a ring."""
         self._has_seen_peers = False
         """Whether any other peer was reachable since the start."""
@@ -236,7 +236,7 @@ class IpamCore(IpamStatus):
         The answer to `request` is the number of addresses that were handed over.
         """
         if self._member is None:
-            self._outbox.answer(request, 0)
+            self._outbox.queue_request_result(request, 0)
         else:
             self._member.leave(request, now)
         return self._collect_effects(now)
@@ -252,7 +252,7 @@ class IpamCore(IpamStatus):
         try:
             action()
         except LocalError as error:
-            self._outbox.answer(request, error)
+            self._outbox.queue_request_result(request, error)
         return self._collect_effects(now)
 
     def _serve_or_queue(self, request: int, address_request: AddressRequest) -> None:
@@ -271,7 +271,7 @@ class IpamCore(IpamStatus):
         if outcome is None:
             requests.enqueue(request, address_request)
         else:
-            self._outbox.answer(request, outcome)
+            self._outbox.queue_request_result(request, outcome)
 
     def _take_over(self, request: int, peer: PeerName) -> None:
         if self._member is None:
@@ -279,7 +279,7 @@ class IpamCore(IpamStatus):
         if peer == self.me:
             raise LocalError("cannot run rmpeer on this peer itself; run `weave reset` to hand over its IP ranges")
         if peer in self.reachable:
-            raise peer_alive_error(self.name(peer))
+            raise peer_alive_error(self.format_peer(peer))
         if self.is_superseded:
             raise LocalError(self.status())
         self._member.takeovers.take_over(request, peer)
@@ -381,7 +381,7 @@ class IpamCore(IpamStatus):
         is_new = not self.bootstrap.has_known_ring()
         member = self._join_ring(initial)
         member.join(now)
-        if isinstance(self._init, Seed):
+        if isinstance(self._init, SeedMode):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
             self.startup_sync.start(now)  # a previous process of this peer may have owned a part of the ring

@@ -39,11 +39,11 @@ class SendTo:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class RequestCompleted:
     """An effect that delivers the result of a local IPAM request to its caller."""
 
     request: int
     outcome: Outcome
 
 
-Effect: TypeAlias = Persist | Publish | SendTo | Answer
+Effect: TypeAlias = Persist | Publish | SendTo | RequestCompleted

@@ -99,7 +99,7 @@ class RingMember:
         """Process pending requests and expired timers."""
         requests = self._core.address_requests
         for request in requests.waiting_for_ring:
-            self._outbox.answer(request, None)
+            self._outbox.queue_request_result(request, None)
         requests.waiting_for_ring.clear()
         self.should_retry_requests |= self._core.space.free_expired_exclusions(now)
         is_synced = self._startup_sync.is_done
@@ -176,7 +176,7 @@ class RingMember:
             case DenySpace():
                 self._on_deny(source, message, now)
             case RingViewRequest():
-                if message.peer == self._core.me and self.handover.is_leaving:
+                if message.range_owner == self._core.me and self.handover.is_leaving:
                     self._send(source, DenySpace(message.nonce, SpaceDenialReason.LATER))
                 else:
                     self._send(source, self.takeovers.answer_ring_view_request(source, message))
@@ -205,20 +205,20 @@ class RingMember:
         if deny.reason is not SpaceDenialReason.IN_USE:
             return
         if bounds[0] in self._core.space.unowned:
-            self._core.contested[bounds[0]] = f"{deny.owner_id} on {self._core.name(source)}"
+            self._core.contested[bounds[0]] = f"{deny.owner_id} on {self._core.format_peer(source)}"
         for request, spec in list(self._core.address_requests.pending.items()):
             if spec.claimed_address is not None and spec.bounds == bounds:
                 self._core.address_requests.complete(
                     request,
                     AddressTaken(
-                        f"{spec.claimed_address.ip} is in use by {deny.owner_id} on {self._core.name(source)}"
+                        f"{spec.claimed_address.ip} is in use by {deny.owner_id} on {self._core.format_peer(source)}"
                     ),
                 )
 
     def _on_view_response(self, source: PeerName, view: RingViewResponse, now: float) -> None:
         if self._startup_sync.is_expected_nonce(view.nonce):
             hold_s = limits.CLONE_SUSPECT_HOLD_S if self._core.space.may_be_copy else limits.SUSPECT_HOLD_S
-            for start, end in view.in_use:
+            for start, end in view.in_use_intervals:
                 self._core.space.mark_possibly_used(start, end, now + hold_s)
             self.should_retry_requests |= self._startup_sync.record_ring_sync_reply(now)
         elif not (

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from store.changes import Change
 from weave.ipam.blocks import AllocationRange
-from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
+from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestCompleted, SendTo
 from weave.ipam.encoding import messages
 from weave.names import PeerName
 
@@ -51,9 +51,9 @@ class PendingEffects:
         """Queue a unicast IPAM message to a peer."""
         self._effects.append(SendTo(peer, messages.encode(self._address_range, ring_id, message)))
 
-    def answer(self, request: int, outcome: Outcome) -> None:
+    def queue_request_result(self, request: int, outcome: Outcome) -> None:
         """Queue the result of a local IPAM request for its caller."""
-        self._effects.append(Answer(request, outcome))
+        self._effects.append(RequestCompleted(request, outcome))
 
     def drain(self) -> list[Effect]:
         """Return and clear the queued effects. Database writes come first."""

@@ -7,7 +7,7 @@ the new owner does, so that the transfer is not lost.
 
 from collections.abc import Collection, Iterable
 
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_range
 from weave.ipam.encoding.rows import RowCodec
@@ -33,13 +33,13 @@ class RingOwnership:
         self.space = space
         self.segments: tuple[RingSegment, ...] = ()
         """The segments that this peer owns, in address order."""
-        self.disputed: dict[Block, Range] = {}
+        self.disputed: dict[AddressBlock, Range] = {}
         """The losing record of each block that two peers changed concurrently."""
         self._local_peer = local_peer
         self._outbox = outbox
         self._keys = GossipKeyCodec(address_range)
         self._rows = RowCodec(address_range)
-        self._gossiped_ranges: dict[Block, Range] = {}
+        self._gossiped_ranges: dict[AddressBlock, Range] = {}
         self._update_owned_segments()
 
     def restore(self, ranges: Iterable[Range]) -> None:
@@ -70,7 +70,7 @@ class RingOwnership:
             if peer in peers and address in self.space.owned and self.space.allocation(address) is None
         ]
         for address in addresses:
-            self.space.reserve(address, peer)
+            self.space.reserve_for_peer(address, peer)
         self._outbox.persist([self._rows.put_reservation(address, peer) for address in addresses])
 
     def end_reservations(self, peers: Collection[PeerName], until: float) -> None:
@@ -83,7 +83,7 @@ class RingOwnership:
             self.space.end_reservation(address, until)
         self._outbox.persist([self._rows.delete_address(address) for address in addresses])
 
-    def record_publisher(self, publisher: PeerName, block: Block, range_: Range | None) -> None:
+    def record_publisher(self, publisher: PeerName, block: AddressBlock, range_: Range | None) -> None:
         """Record that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
         if range_ is not None and range_.owner == publisher:
             self._gossiped_ranges[block] = range_
@@ -123,7 +123,7 @@ class RingOwnership:
             self.segments = local
             self.space.set_owned_segments(local)
 
-    def _publish_block_owner(self, block: Block) -> None:
+    def _publish_block_owner(self, block: AddressBlock) -> None:
         """Gossip who owns an address block while this peer owns or transfers the block; else withdraw the entry."""
         held = self.ring.get(block)
         is_due = (

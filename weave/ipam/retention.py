@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 
 from weave.errors import RemoteError
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import AnyEntry, InitialAllocationEntry, RangeEntry, VoteEntry, decode_entry
 from weave.ipam.limits import SEED_COPIES
@@ -69,7 +69,7 @@ def _space_owners(initial: InitialAllocation, records: _Records) -> set[PeerName
 
 def _winning_record_publishers(records: _Records) -> Iterator[PeerName]:
     """Yield one publisher of each block's winning record: the block's owner, if the owner gossips the record."""
-    by_block: dict[Block, _Records] = {}
+    by_block: dict[AddressBlock, _Records] = {}
     for publisher, record in records:
         by_block.setdefault(record.block, []).append((publisher, record))
     for copies in by_block.values():

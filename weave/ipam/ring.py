@@ -27,7 +27,7 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from weave.ipam.blocks import AllocationRange, Block, blocks_between
+from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
 from weave.names import PeerName
@@ -37,7 +37,7 @@ from weave.names import PeerName
 class Range:
     """A ring record: an address block and its owner. Records are gossiped, stored and sent in messages."""
 
-    block: Block
+    block: AddressBlock
     owner: PeerName
     version: int
     """The record's version; 0 for ranges of the initial allocation, which are computed and never published."""
@@ -95,7 +95,7 @@ class Ring:
         self._put(new)
         return True
 
-    def get(self, block: Block) -> Range | None:
+    def get(self, block: AddressBlock) -> Range | None:
         """Return the ring record for exactly this address block, or None."""
         return self._by_size.get(block.size, {}).get(block.start)
 
@@ -140,7 +140,12 @@ class Ring:
         return [by_block[block] for block in sorted(by_block)][:max_count]
 
     def transfer(
-        self, segment: RingSegment, block: Block, successor: PeerName, writer: PeerName, version_increment: int = 1
+        self,
+        segment: RingSegment,
+        block: AddressBlock,
+        successor: PeerName,
+        writer: PeerName,
+        version_increment: int = 1,
     ) -> Range:
         """Build the ring record that transfers `block` to `successor`. The caller must merge it into the ring.
 

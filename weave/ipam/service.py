@@ -22,7 +22,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import CannotStore, EnvironmentFailure, LocalError
 from weave.ipam.bootstrap.modes import InitMode
 from weave.ipam.core import IpamCore
-from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
+from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestCompleted, SendTo
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.views import IpamView
 from weave.logs import RateLimit, fields
@@ -263,7 +263,7 @@ class IpamService:
         self._effects.extend(effects)
         needs_no_disk = self._store_error is not None and not any(isinstance(effect, Persist) for effect in effects)
         for effect in effects:
-            if isinstance(effect, Answer) and effect.request in self._calls:
+            if isinstance(effect, RequestCompleted) and effect.request in self._calls:
                 call = self._calls[effect.request]
                 call.outcome = effect.outcome
                 call.is_decided = True
@@ -387,7 +387,7 @@ class IpamService:
                 self._publish_entry(key, value)
             case SendTo(peer, payload):
                 self._send(peer, payload)
-            case Answer(request, outcome):
+            case RequestCompleted(request, outcome):
                 self._complete_request(request, outcome)
             case Persist():
                 pass

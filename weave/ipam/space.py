@@ -25,7 +25,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import TypeAlias
 
-from weave.ipam.blocks import Block, largest_block
+from weave.ipam.blocks import AddressBlock, largest_block
 from weave.ipam.intervals import IntervalSet
 from weave.ipam.ring import RingSegment
 from weave.names import PeerName
@@ -44,7 +44,7 @@ class Allocation:
     """The allocation of one IP: its owner (`owner_id`, usually a container ID), and the prefix length of its subnet."""
 
     owner_id: str
-    prefix: int
+    prefix_length: int
 
 
 class AddressPool:
@@ -193,7 +193,7 @@ class AddressPool:
 
     def largest_grantable_block(
         self, segments: Sequence[RingSegment], low: int, high: int
-    ) -> tuple[RingSegment, Block] | None:
+    ) -> tuple[RingSegment, AddressBlock] | None:
         """Return the block between `low` and `high` to grant to another peer, and the ring segment that contains it.
 
         The result is the largest CIDR block that leaves this peer at least half of its free addresses in the interval.
@@ -228,7 +228,7 @@ class AddressPool:
     def allocate(self, address: int, allocation: Allocation) -> None:
         """Mark an address as allocated, even if it is outside this peer's IP ranges."""
         self._used[address] = allocation
-        self._by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix
+        self._by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix_length
         self._blocked_until.pop(address, None)
         self.reserved.pop(address, None)
         self.free.remove(address, address + 1)
@@ -245,7 +245,7 @@ class AddressPool:
             del self._by_owner[owner_id]
         self._delay_reuse(address, until)
 
-    def reserve(self, address: int, peer: PeerName) -> None:
+    def reserve_for_peer(self, address: int, peer: PeerName) -> None:
         """Reserve an IP that is still in use on a peer whose ranges were taken over."""
         self.reserved[address] = peer
         self.free.remove(address, address + 1)
@@ -358,9 +358,11 @@ def _unexpired_exclusions(periods: Iterable[tuple[float, int, int]], now: float)
     return [period for period in periods if period[0] > now]
 
 
-def _largest_block(parts: Iterable[tuple[RingSegment, int, int]], max_count: int) -> tuple[RingSegment, Block] | None:
+def _largest_block(
+    parts: Iterable[tuple[RingSegment, int, int]], max_count: int
+) -> tuple[RingSegment, AddressBlock] | None:
     """Return the largest CIDR block of at most `max_count` addresses in the intervals, preferring higher addresses."""
-    best: tuple[RingSegment, Block] | None = None
+    best: tuple[RingSegment, AddressBlock] | None = None
     for segment, start, end in parts:
         block = largest_block(start, end, max_count)
         if block is not None and (best is None or block.size >= best[1].size):

@@ -83,7 +83,7 @@ class IpamStatus:
             for block in blocks_between(segment.start, segment.end)
         ]
 
-    def name(self, peer: PeerName) -> str:
+    def format_peer(self, peer: PeerName) -> str:
         """Format a peer for messages: `nickname (name)`, or only the name if the nickname is unknown."""
         nickname = self.nicknames.get(peer)
         return f"{nickname} ({peer})" if nickname else peer
@@ -191,7 +191,7 @@ class IpamStatus:
             return ""
         peer, network = mismatch
         return (
-            f"{self.name(peer)} uses the IP range {network}, but this peer is configured for "
+            f"{self.format_peer(peer)} uses the IP range {network}, but this peer is configured for "
             f"{self.address_range.network}; start all peers with the same --ipalloc-range"
         )
 
@@ -201,7 +201,7 @@ class IpamStatus:
         peer, other = competitor
         if other.network != ownership.initial.network and not self._ring_predates(ownership.initial, other):
             return (
-                f"{self.name(peer)} runs a ring of the range {other.network}, but this peer uses "
+                f"{self.format_peer(peer)} runs a ring of the range {other.network}, but this peer uses "
                 f"{ownership.initial.network}; allocation is suspended here: run `weave reset` on this side and "
                 f"launch with --ipalloc-range {other.network}"
             )
@@ -210,7 +210,7 @@ class IpamStatus:
         if self._ring_predates(ownership.initial, other):
             advice = RESET_NEWER
         return (
-            f"{self.name(peer)} runs another ring (connected hosts: {remote} in that ring, {local + 1} in the "
+            f"{self.format_peer(peer)} runs another ring (connected hosts: {remote} in that ring, {local + 1} in the "
             f"local ring); allocation is suspended here: {advice}"
         )
 
@@ -230,13 +230,13 @@ class IpamStatus:
             peer, other = competitor
             is_older = self._ring_predates(other, ownership.initial)
             advice = RESET_NEWER if is_older else "run `weave reset` on that host and launch it again"
-            yield f"{self.name(peer)} runs another ring; {advice}"
+            yield f"{self.format_peer(peer)} runs another ring; {advice}"
         for block, loser in sorted(ownership.disputed.items()):
             held = ownership.ring.get(block)
             if held is not None:
                 yield (
-                    f"{self.address_range.to_cidr(block)} was given to {self.name(held.owner)} and to "
-                    f"{self.name(loser.owner)} concurrently; {self.name(held.owner)} owns it now"
+                    f"{self.address_range.to_cidr(block)} was given to {self.format_peer(held.owner)} and to "
+                    f"{self.format_peer(loser.owner)} concurrently; {self.format_peer(held.owner)} owns it now"
                 )
         for address in self.address_range.filter_addresses(self.space.unowned):
             yield self._describe_unowned_address(address, ownership.ring.range_at(address).owner)
@@ -252,6 +252,6 @@ class IpamStatus:
                 "get another address"
             )
         return (
-            f"{what} lies in a range that belongs to {self.name(owner)} now; this host reclaims it"
+            f"{what} lies in a range that belongs to {self.format_peer(owner)} now; this host reclaims it"
             f"{'' if owner in self.reachable else ' once that peer is reachable'}"
         )

@@ -34,7 +34,7 @@ _NO_READ_TIMEOUT = httpx2.Timeout(None, connect=limits.CONNECT_DEADLINE_S)
 class LineSplitter:
     """Collect bytes and return complete lines; raise `RemoteError` for a line over the limit."""
 
-    limit: int
+    max_line_bytes: int
     _pending: bytearray = field(default_factory=bytearray)
 
     def feed(self, data: bytes) -> list[bytes]:
@@ -46,14 +46,14 @@ class LineSplitter:
         self._append(first)
         lines = [bytes(self._pending), *others[:-1]]
         self._pending.clear()
-        if any(len(line) > self.limit for line in lines):
-            raise RemoteError(f"a line from the API server is longer than {self.limit} bytes")
+        if any(len(line) > self.max_line_bytes for line in lines):
+            raise RemoteError(f"a line from the API server is longer than {self.max_line_bytes} bytes")
         self._append(others[-1])
         return [line for line in lines if line.strip()]
 
     def _append(self, data: bytes) -> None:
-        if len(self._pending) + len(data) > self.limit:
-            raise RemoteError(f"a line from the API server is longer than {self.limit} bytes")
+        if len(self._pending) + len(data) > self.max_line_bytes:
+            raise RemoteError(f"a line from the API server is longer than {self.max_line_bytes} bytes")
         self._pending += data
 
 

@@ -26,7 +26,7 @@ class ObjectUpdate(Generic[T]):
     new: T | None
 
     @property
-    def values(self) -> list[T]:
+    def old_and_new_values(self) -> list[T]:
         """Return the old and the new value, omitting a value that is None."""
         return [value for value in (self.old, self.new) if value is not None]
 

@@ -52,7 +52,7 @@ def log_file(lab: Lab, host: str) -> Path:
 
 
 def _read_npc_status(lab: Lab, host: str) -> dict[str, object]:
-    response = Client(str(lab.npc_socket(host))).value("GET", "policy", "status")
+    response = Client(str(lab.npc_socket(host))).request_json("GET", "policy", "status")
     return response if isinstance(response, dict) else {}
 
 

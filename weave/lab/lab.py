@@ -252,7 +252,7 @@ class Lab:
 
     def report(self, host: str) -> dict[str, Any]:
         """Return the report of a host's router."""
-        seen = self.client(host).value("GET", "report")
+        seen = self.client(host).request_json("GET", "report")
         if not isinstance(seen, dict):
             raise EnvironmentFailure(f"the router of {host} sent an invalid status report")
         return seen

@@ -31,7 +31,7 @@ class MeshConnection:
     address: str
     outbound: bool
     opened_at: float
-    received_at: float
+    last_received_at: float
     is_established: bool = False
     is_congested: bool = False
     rtt_s: float | None = None
@@ -138,7 +138,7 @@ class Connections:
         if peer not in self._duplicated_at or self._local_peer > peer:
             return []
         local = self.to_peer(peer)
-        if not all(other.is_established and other.received_at > self._duplicated_at[peer] for other in local):
+        if not all(other.is_established and other.last_received_at > self._duplicated_at[peer] for other in local):
             return []
         del self._duplicated_at[peer]
         return local[1:]
@@ -157,10 +157,10 @@ class Connections:
         A shorter timeout applies if the peer sends data only on a newer connection. The peer has then probably closed
         this connection, and its FIN or RST was lost.
         """
-        dead_at = connection.received_at + limits.DEAD_AFTER_S
+        dead_at = connection.last_received_at + limits.DEAD_AFTER_S
         started = self._duplicated_at.get(connection.peer, inf)
-        if connection.received_at <= started < dead_at and any(
-            other.received_at > started for other in self.to_peer(connection.peer)
+        if connection.last_received_at <= started < dead_at and any(
+            other.last_received_at > started for other in self.to_peer(connection.peer)
         ):
             return min(dead_at, started + limits.ABANDONED_AFTER_S)
         return dead_at
@@ -168,7 +168,7 @@ class Connections:
     def extend_deadlines(self, now: float) -> None:
         """Extend the timeouts of all connections, because this process was suspended."""
         for connection in self._all.values():
-            connection.received_at = max(connection.received_at, now - limits.DEAD_AFTER_S / 2)
+            connection.last_received_at = max(connection.last_received_at, now - limits.DEAD_AFTER_S / 2)
 
     def links(self) -> tuple[LinkRecord, ...]:
         """Return the topology links to gossip: one for each connected peer, sorted."""

@@ -238,7 +238,7 @@ class MeshCore(MeshStatus):
         """Add a connection after its handshake; `address` is the remote address, `target` the dialled address."""
         self._now = now
         self._planner.on_connect(connection_id, remote.name, address, outbound, target, now)
-        connection = MeshConnection(connection_id, remote, address, outbound, opened_at=now, received_at=now)
+        connection = MeshConnection(connection_id, remote, address, outbound, opened_at=now, last_received_at=now)
         self._connections.add(connection)
         rejection = self._rejection_reason(connection)
         if rejection:
@@ -279,7 +279,7 @@ class MeshCore(MeshStatus):
         """Record that bytes arrived on a connection, even if no message is complete yet."""
         connection = self._connections.get(connection_id)
         if connection is not None:
-            connection.received_at = now
+            connection.last_received_at = now
 
     def set_congested(self, connection_id: int, is_congested: bool, now: float) -> list[Effect]:
         """Pause gossip while the send buffer of a connection is full, and resume it afterwards."""
@@ -399,7 +399,7 @@ class MeshCore(MeshStatus):
         The peer keeps its entries in the gossip channels that are stored on disk, and its links, which routing needs.
         """
         self._now = now
-        self._gossip.withdraw(self._relays.next_hops, now)
+        self._gossip.withdraw_ephemeral_entries(self._relays.next_hops, now)
         return self._collect_effects()
 
     def count_rejection(self, reason: str) -> None:
@@ -414,7 +414,7 @@ class MeshCore(MeshStatus):
         if connection is None:
             return []
         self._now = now
-        connection.received_at = now
+        connection.last_received_at = now
         if not connection.is_established:
             self._connections.establish(connection)
             self._links_changed()

@@ -16,15 +16,15 @@ class KeepaliveMonitor:
     def __init__(self) -> None:
         self.keepalive_idle_s = limits.ONE_SIDED_IDLE_S
         """The value that `TCP_KEEPIDLE` should have now."""
-        self._segments: int | None = None
-        self._changed_at = 0.0
+        self._received_segment_count: int | None = None
+        self._last_segment_at = 0.0
 
-    def record_segment_count(self, segments: int, now: float) -> float:
+    def measure_silence_s(self, segments: int, now: float) -> float:
         """Record the connection's count of received segments; return the seconds since the count last changed."""
-        if segments != self._segments:
-            self._segments = segments
-            self._changed_at = now
-        silence_s = now - self._changed_at
+        if segments != self._received_segment_count:
+            self._received_segment_count = segments
+            self._last_segment_at = now
+        silence_s = now - self._last_segment_at
         is_overdue = round(silence_s) >= limits.ONE_SIDED_OVERDUE_S  # the poll interval is 1 s, with jitter
         self.keepalive_idle_s = limits.ONE_SIDED_IDLE_S if is_overdue else round(limits.DEAD_AFTER_S)
         return silence_s

@@ -61,7 +61,7 @@ class Link:
 
     `seconds_since_received` must then be polled.
     """
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    cancel_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     close_reason: ConnectionFailure | None = None
     sent_bytes: int = 0
     received_bytes: int = 0
@@ -83,13 +83,13 @@ class Link:
     def close(self, reason: str) -> None:
         """Close the link when all queued messages are sent, or after `CLOSE_DEADLINE_S`."""
         self.close_reason = self.close_reason or ConnectionFailure(reason)
-        self.scope.deadline = min(self.scope.deadline, trio.current_time() + CLOSE_DEADLINE_S)
+        self.cancel_scope.deadline = min(self.cancel_scope.deadline, trio.current_time() + CLOSE_DEADLINE_S)
         self._wakeup.set()
 
     def fail(self, failure: ConnectionFailure) -> None:
         """Close the link immediately."""
         self.close_reason = self.close_reason or failure
-        self.scope.cancel()
+        self.cancel_scope.cancel()
 
     def seconds_since_received(self) -> float:
         """Return the seconds since TCP data or an ACK was last received from the remote host.
@@ -103,7 +103,7 @@ class Link:
         silence_s = float(min(data_ms, ack_ms)) / 1000
         if self.keepalive_monitor is None:
             return silence_s
-        silence_s = min(silence_s, self.keepalive_monitor.record_segment_count(segments, trio.current_time()))
+        silence_s = min(silence_s, self.keepalive_monitor.measure_silence_s(segments, trio.current_time()))
         if self.keepalive_idle_s != self.keepalive_monitor.keepalive_idle_s:
             self.keepalive_idle_s = self.keepalive_monitor.keepalive_idle_s
             _enable_keepalive(self.stream, self.keepalive_idle_s)
@@ -111,7 +111,7 @@ class Link:
 
     async def run(self, leftover: bytes, on_message: Callable[[int, Message], None]) -> ConnectionFailure:
         """Send and receive messages until the connection ends; return the reason."""
-        with self.scope:
+        with self.cancel_scope:
             try:
                 _enable_keepalive(self.stream, self.keepalive_idle_s)
                 async with trio.open_nursery() as nursery:
@@ -135,7 +135,7 @@ class Link:
                 self._is_congested = False
                 self.on_congested(self.connection_id, False)
             if self.close_reason:
-                self.scope.cancel()
+                self.cancel_scope.cancel()
 
     async def _read(self, leftover: bytes, on_message: Callable[[int, Message], None]) -> None:
         data = leftover

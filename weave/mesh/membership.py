@@ -120,7 +120,7 @@ class MeshMembership:
         """Return the addresses at which the reachable peers may be dialled."""
         self.discovery_due = inf
         self._discovery_done_at = now
-        return self._network.addresses(self._gossip.root_hash_of(topology.CHANNEL))
+        return self._network.dialable_addresses(self._gossip.root_hash_of(topology.CHANNEL))
 
     def retain_peers(self, names: frozenset[PeerName]) -> None:
         """Set the peers that are not forgotten although they are unreachable."""

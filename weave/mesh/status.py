@@ -79,7 +79,7 @@ class MeshStatus:
         """Return all known peers, reachable or not, sorted by name."""
         return self._network.peers()
 
-    def addresses(self) -> tuple[str, ...]:
+    def underlay_addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""
         return self._local_peer.addresses
 

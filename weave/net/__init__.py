@@ -8,10 +8,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from weave.net.bridge.groups import Membership, Receivers, is_pruned
+    from weave.net.bridge.groups import MulticastMembership, Receivers, is_pruned
+    from weave.net.bridge.groups import MulticastMembership as Membership
     from weave.net.containers.dns_redirect import redirect_dns
     from weave.net.containers.gateway import use_gateways
-    from weave.net.containers.shaping import Limit
+    from weave.net.containers.shaping import BandwidthLimit
+    from weave.net.containers.shaping import BandwidthLimit as Limit
     from weave.net.crypt.candidates import KernelCapabilities, TunnelSupport, features_of, read_features
     from weave.net.crypt.candidates import KernelCapabilities as KernelAbility
     from weave.net.crypt.candidates import TunnelSupport as Claim
@@ -56,7 +58,7 @@ if TYPE_CHECKING:
 
 _MODULES = {
     "Datapath": "datapath",
-    "Limit": "containers.shaping",
+    "BandwidthLimit": "containers.shaping",
     "SleeveClient": "sleeve.control.client",
     "SleeveConfig": "sleeve.control.client",
     "end_sleeve": "sleeve.control.client",
@@ -69,7 +71,7 @@ _MODULES = {
     "probe_kernel": "crypt.capability",
     "SecureLink": "crypt.effects",
     "TunnelQuality": "crypt.effects",
-    "Membership": "bridge.groups",
+    "MulticastMembership": "bridge.groups",
     "Receivers": "bridge.groups",
     "is_pruned": "bridge.groups",
     "SegmentMtu": "mtu",
@@ -97,6 +99,7 @@ __all__ = [
     "AssignedAddresses",
     "AttachRequest",
     "Attachment",
+    "BandwidthLimit",
     "BridgeState",
     "Claim",
     "ContainerLinkState",
@@ -117,6 +120,7 @@ __all__ = [
     "Limit",
     "Mac",
     "Membership",
+    "MulticastMembership",
     "NextHop",
     "PeerConfig",
     "PeerStatus",
@@ -156,6 +160,8 @@ _RENAMED = {
     "Grant": "AssignedAddresses",
     "InsideState": "ContainerLinkState",
     "KernelAbility": "KernelCapabilities",
+    "Limit": "BandwidthLimit",
+    "Membership": "MulticastMembership",
     "VxlanProver": "VxlanProber",
     "WayState": "NextHop",
 }

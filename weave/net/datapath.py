@@ -23,9 +23,9 @@ from weave.logs import fields
 from weave.net import limits, naming
 from weave.net.bridge import devices
 from weave.net.bridge.exposure import BridgeAddressManager
-from weave.net.bridge.groups import Membership, Receivers
+from weave.net.bridge.groups import MulticastMembership, Receivers
 from weave.net.bridge.ports import BridgePorts
-from weave.net.containers.shaping import Limit
+from weave.net.containers.shaping import BandwidthLimit
 from weave.net.containers.veth_pairs import VethPairManager
 from weave.net.drift import DriftMonitor
 from weave.net.firewall.port_guard import guarded_port_of
@@ -243,7 +243,7 @@ class Datapath:
         """
         await self._overlay.set_receivers(receivers)
 
-    def members(self) -> Membership:
+    def members(self) -> MulticastMembership:
         """Return the multicast groups with members on this host."""
         return self._overlay.multicast_membership()
 
@@ -381,7 +381,13 @@ class Datapath:
         return self._veth_pairs.has_host_end(container, interface)
 
     async def limit_bandwidth(
-        self, container: str, interface: str, netns: Path, *, to_container: Limit, from_container: Limit
+        self,
+        container: str,
+        interface: str,
+        netns: Path,
+        *,
+        to_container: BandwidthLimit,
+        from_container: BandwidthLimit,
     ) -> None:
         """Limit the ingress and egress bandwidth of a container."""
         await self._veth_pairs.shape_traffic(container, interface, netns, (to_container, from_container))

@@ -15,7 +15,7 @@ _LOCAL = 0x02
 _MULTICAST = 0x01
 
 
-def host_interface(container: str, interface: str) -> str:
+def host_veth_name(container: str, interface: str) -> str:
     """Return the deterministic, 14-character name of a container interface's host-side veth."""
     return HOST_PREFIX + _digest(container, interface)[:4].hex()
 
@@ -35,7 +35,7 @@ def veth_alias(container: str, interface: str) -> str:
 def parse_veth_owner(name: str, device_alias: str) -> tuple[str, str] | None:
     """Return the container and interface of a host-side veth; None if weave did not create the device."""
     container, _, interface = device_alias.rpartition(" ")
-    if not container or host_interface(container, interface) != name:
+    if not container or host_veth_name(container, interface) != name:
         return None
     return container, interface
 

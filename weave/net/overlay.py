@@ -19,7 +19,7 @@ from weave.net import limits, naming
 from weave.net.bridge import devices, stale_devices
 from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
 from weave.net.bridge.forwarding import ADDRESS_BYTES, ForwardingTable
-from weave.net.bridge.groups import Membership, Receivers, is_pruned, multicast_entries, multicast_mac
+from weave.net.bridge.groups import MulticastMembership, Receivers, is_pruned, multicast_entries, multicast_mac
 from weave.net.bridge.queries import general_query_frames
 from weave.net.containers.frames import gratuitous_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
@@ -78,7 +78,7 @@ class MulticastSnooping:
             if notifications is None or any(map(is_membership_change, notifications)):
                 return
 
-    def read(self, bridge: int, tunnels: Collection[int]) -> Membership:
+    def read(self, bridge: int, tunnels: Collection[int]) -> MulticastMembership:
         """Return the multicast groups with local members. Memberships learned on the `tunnels` ports are ignored."""
         bridges = map(
             read_multicast_groups, self._netlink.dump(messages.dump_multicast_groups(), "list multicast groups")
@@ -88,8 +88,8 @@ class MulticastSnooping:
         pruned = frozenset(mac for mac in macs if is_pruned(mac))
         has_router = any(port not in tunnels for groups in local for port in groups.router_ports)
         if has_router or len(pruned) > MAX_ANNOUNCED_GROUPS:
-            return Membership(frozenset(), everything=True)
-        return Membership(pruned, everything=False)
+            return MulticastMembership(frozenset(), everything=True)
+        return MulticastMembership(pruned, everything=False)
 
 
 class Overlay:
@@ -275,7 +275,7 @@ class Overlay:
             async with self._lock:
                 await self._program_forwarding_entries()
 
-    def multicast_membership(self) -> Membership:
+    def multicast_membership(self) -> MulticastMembership:
         """Return the multicast groups with members on this host."""
         return self.snooping.read(self.bridge, self._tunnels.values())
 

@@ -15,7 +15,7 @@ class DriftRepair:
     """One change by another program that the router reverted."""
 
     repaired_at: float
-    subject: str
+    changed_component: str
     """What was changed: `firewall`, `forwarding`, `bridge` or `forward`."""
     text: str
 

@@ -47,7 +47,7 @@ class KernelReply:
     sequence: int
     body: bytes
     """The fixed header of the type, and the attributes."""
-    port: int = 0
+    port_id: int = 0
     """The netlink port ID of the socket whose request caused the message; 0 for the kernel itself."""
 
 
@@ -88,7 +88,7 @@ def u64(kind: int, value: int) -> bytes:
     return _U64.pack(12, kind, value)
 
 
-def text(kind: int, value: str) -> bytes:
+def string_attribute(kind: int, value: str) -> bytes:
     """Pack a zero-terminated string."""
     return attribute(kind, value.encode() + b"\0")
 

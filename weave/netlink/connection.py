@@ -139,7 +139,7 @@ class Netlink:
         self.close()
 
     @property
-    def port(self) -> int:
+    def port_id(self) -> int:
         """Return the port number that identifies this socket in the kernel's notifications."""
         return int(self._socket.getsockname()[0])
 

@@ -76,7 +76,7 @@ class NatEntry(NamedTuple):
     protocol: int
     client_address: IPAddress
     client_port: int
-    address: IPAddress
+    original_destination: IPAddress
     """The destination before DNAT."""
     port: int
     server_address: IPAddress
@@ -99,7 +99,7 @@ class NatEntry(NamedTuple):
     @property
     def original_tuple(self) -> FiveTuple:
         """Return the tuple of the client's packets before NAT."""
-        return self.client_address.packed, self.address.packed, self.protocol, self.client_port, self.port
+        return self.client_address.packed, self.original_destination.packed, self.protocol, self.client_port, self.port
 
     @property
     def reply_tuple(self) -> FiveTuple:
@@ -109,7 +109,7 @@ class NatEntry(NamedTuple):
     @property
     def is_dnat(self) -> bool:
         """Return whether NAT changes the destination's address or port."""
-        return self.server_address != self.address or self.server_port != self.port
+        return self.server_address != self.original_destination or self.server_port != self.port
 
     @property
     def has_nat(self) -> bool:
@@ -180,7 +180,7 @@ def create_entry(entry: NatEntry, timeout_s: int, *, reply_zone: int = 0) -> Mes
     """
     family = AF_INET if entry.client_address.version == 4 else AF_INET6
     untranslated_reply = (
-        entry.address.packed,
+        entry.original_destination.packed,
         entry.client_address.packed,
         entry.protocol,
         entry.port,
@@ -299,7 +299,7 @@ def destroy_socket(connection: NatEntry) -> Message:
             connection.client_port,
             connection.port,
             connection.client_address.packed,
-            connection.address.packed,
+            connection.original_destination.packed,
             0,
             NO_COOKIE,
         ),

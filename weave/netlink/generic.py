@@ -20,7 +20,9 @@ CONTROL_VERSION = 1
 def get_family(name: str) -> Message:
     """Request the ID of a generic netlink family."""
     return Message(
-        GENL_ID_CTRL, 0, GENERIC.pack(CTRL_CMD_GETFAMILY, CONTROL_VERSION) + codec.text(CTRL_ATTR_FAMILY_NAME, name)
+        GENL_ID_CTRL,
+        0,
+        GENERIC.pack(CTRL_CMD_GETFAMILY, CONTROL_VERSION) + codec.string_attribute(CTRL_ATTR_FAMILY_NAME, name),
     )
 
 

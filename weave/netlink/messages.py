@@ -58,7 +58,7 @@ _LAST_SHORT_TABLE = 255
 
 def get_link(name: str) -> Message:
     """Request one link by name."""
-    body = LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, name)
+    body = LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.string_attribute(nl.IFLA_IFNAME, name)
     return Message(nl.RTM_GETLINK, 0, body + _SKIP_STATISTICS)
 
 
@@ -81,7 +81,7 @@ def create_link(name: str, kind: str, mac: str, data: Mapping[int, bytes]) -> Me
         codec.attribute(nl.IFLA_INFO_KIND, kind.encode()),
         codec.nested_from_mapping(nl.IFLA_INFO_DATA, data),
     )
-    body = LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, name)
+    body = LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.string_attribute(nl.IFLA_IFNAME, name)
     return Message(
         nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(mac)) + info
     )
@@ -95,7 +95,7 @@ def create_veth(name: str, mac: str, *, master: int, mtu: int, peer: str, peer_m
     """
     inside = (
         LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0)
-        + codec.text(nl.IFLA_IFNAME, peer)
+        + codec.string_attribute(nl.IFLA_IFNAME, peer)
         + codec.u32(nl.IFLA_MTU, mtu)
         + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(peer_mac))
         + codec.u32(nl.IFLA_NET_NS_FD, namespace)
@@ -108,7 +108,7 @@ def create_veth(name: str, mac: str, *, master: int, mtu: int, peer: str, peer_m
     )
     body = (
         LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0)
-        + codec.text(nl.IFLA_IFNAME, name)
+        + codec.string_attribute(nl.IFLA_IFNAME, name)
         + codec.u32(nl.IFLA_MTU, mtu)
         + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(mac))
         + codec.u32(nl.IFLA_MASTER, master)
@@ -118,7 +118,7 @@ def create_veth(name: str, mac: str, *, master: int, mtu: int, peer: str, peer_m
 
 
 def _change_link_message(index: int, name: str, *attributes: bytes, up: bool = False) -> Message:
-    which = b"" if index else codec.text(nl.IFLA_IFNAME, name)
+    which = b"" if index else codec.string_attribute(nl.IFLA_IFNAME, name)
     flags = nl.IFF_UP if up else 0
     return Message(nl.RTM_NEWLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, index, flags, flags) + which + b"".join(attributes))
 
@@ -135,12 +135,12 @@ def set_down(index: int) -> Message:
 
 def rename_link(index: int, name: str) -> Message:
     """Rename a link; before Linux 6.2, the link must be down."""
-    return _change_link_message(index, "", codec.text(nl.IFLA_IFNAME, name))
+    return _change_link_message(index, "", codec.string_attribute(nl.IFLA_IFNAME, name))
 
 
 def add_altname(index: int, name: str) -> Message:
     """Give a link an alternative name, which the kernel accepts wherever it accepts the link's name."""
-    names = codec.nested(nl.IFLA_PROP_LIST, codec.text(nl.IFLA_ALT_IFNAME, name))
+    names = codec.nested(nl.IFLA_PROP_LIST, codec.string_attribute(nl.IFLA_ALT_IFNAME, name))
     return Message(nl.RTM_NEWLINKPROP, 0, LINK.pack(nl.AF_UNSPEC, 0, index, 0, 0) + names)
 
 
@@ -187,7 +187,7 @@ def set_bridge_port(
     up: bool = False,
 ) -> Message:
     """Set the options and the alias of a bridge port. Without `link_local`, the port gets no IPv6 address."""
-    named_alias = b"" if alias is None else codec.text(nl.IFLA_IFALIAS, alias)
+    named_alias = b"" if alias is None else codec.string_attribute(nl.IFLA_IFALIAS, alias)
     return _change_link_message(
         index,
         name,
@@ -416,7 +416,7 @@ def set_neighbour_timers(
         codec.u64(nl.NDTPA_DELAY_PROBE_TIME, first_probe_s * 1000),
         codec.u32(nl.NDTPA_UCAST_PROBES, unicast_probes),
     )
-    return Message(nl.RTM_SETNEIGHTBL, 0, _TABLE.pack(family) + codec.text(nl.NDTA_NAME, name) + parameters)
+    return Message(nl.RTM_SETNEIGHTBL, 0, _TABLE.pack(family) + codec.string_attribute(nl.NDTA_NAME, name) + parameters)
 
 
 def _neighbour_message(kind: int, flags: int, device: int, address: bytes, mac: bytes) -> Message:

@@ -13,7 +13,16 @@ from itertools import groupby
 from struct import Struct
 from typing import NamedTuple
 
-from weave.netlink.codec import KernelReply, Message, attribute, nested, read_attributes, read_list, read_text, text
+from weave.netlink.codec import (
+    KernelReply,
+    Message,
+    attribute,
+    nested,
+    read_attributes,
+    read_list,
+    read_text,
+    string_attribute,
+)
 from weave.netlink.constants import NLM_F_CREATE
 
 NFNL_SUBSYS_NFTABLES = 10
@@ -143,12 +152,16 @@ def get_element(element: Element) -> Message:
 
 def get_table(family: int, name: str) -> Message:
     """Request one table."""
-    return Message(_message_type(NFT_MSG_GETTABLE), 0, GENERIC.pack(family, 0, 0) + text(NFTA_TABLE_NAME, name))
+    return Message(
+        _message_type(NFT_MSG_GETTABLE), 0, GENERIC.pack(family, 0, 0) + string_attribute(NFTA_TABLE_NAME, name)
+    )
 
 
 def delete_table(family: int, name: str) -> Message:
     """Return the netlink message that deletes a table."""
-    return Message(_message_type(NFT_MSG_DELTABLE), 0, GENERIC.pack(family, 0, 0) + text(NFTA_TABLE_NAME, name))
+    return Message(
+        _message_type(NFT_MSG_DELTABLE), 0, GENERIC.pack(family, 0, 0) + string_attribute(NFTA_TABLE_NAME, name)
+    )
 
 
 def read_table(body: bytes) -> TableFingerprint:
@@ -159,7 +172,9 @@ def read_table(body: bytes) -> TableFingerprint:
 
 def dump_rules(family: int, table: str) -> Message:
     """Request all rules of a table."""
-    return Message(_message_type(NFT_MSG_GETRULE), 0, GENERIC.pack(family, 0, 0) + text(NFTA_TABLE_NAME, table))
+    return Message(
+        _message_type(NFT_MSG_GETRULE), 0, GENERIC.pack(family, 0, 0) + string_attribute(NFTA_TABLE_NAME, table)
+    )
 
 
 def read_rule(body: bytes) -> RuleInfo:
@@ -178,7 +193,9 @@ def read_rule(body: bytes) -> RuleInfo:
 
 def dump_sets(family: int, table: str) -> Message:
     """Request all sets of a table, without their elements."""
-    return Message(_message_type(NFT_MSG_GETSET), 0, GENERIC.pack(family, 0, 0) + text(NFTA_TABLE_NAME, table))
+    return Message(
+        _message_type(NFT_MSG_GETSET), 0, GENERIC.pack(family, 0, 0) + string_attribute(NFTA_TABLE_NAME, table)
+    )
 
 
 def read_set_name(body: bytes) -> str:
@@ -231,7 +248,11 @@ def _element_list_bodies(elements: Sequence[Element]) -> Iterator[bytes]:
 
 
 def _pack_set_header(family: int, table: str, name: str) -> bytes:
-    return GENERIC.pack(family, 0, 0) + text(NFTA_SET_ELEM_LIST_TABLE, table) + text(NFTA_SET_ELEM_LIST_SET, name)
+    return (
+        GENERIC.pack(family, 0, 0)
+        + string_attribute(NFTA_SET_ELEM_LIST_TABLE, table)
+        + string_attribute(NFTA_SET_ELEM_LIST_SET, name)
+    )
 
 
 def _pack_element(element: Element) -> bytes:
@@ -239,6 +260,8 @@ def _pack_element(element: Element) -> bytes:
     if element.value:
         parts += nested(NFTA_SET_ELEM_DATA, attribute(NFTA_DATA_VALUE, element.value))
     if element.goto is not None:
-        verdict = attribute(NFTA_VERDICT_CODE, _VERDICT.pack(NFT_GOTO)) + text(NFTA_VERDICT_CHAIN, element.goto)
+        verdict = attribute(NFTA_VERDICT_CODE, _VERDICT.pack(NFT_GOTO)) + string_attribute(
+            NFTA_VERDICT_CHAIN, element.goto
+        )
         parts += nested(NFTA_SET_ELEM_DATA, nested(NFTA_DATA_VERDICT, verdict))
     return nested(NFTA_LIST_ELEM, parts)

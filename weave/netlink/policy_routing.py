@@ -129,7 +129,7 @@ def add_rule(
         + (b"" if source is None else codec.attribute(_FRA_SRC, source.network_address.packed))
         + codec.u32(_FRA_FWMARK, mark)
         + codec.u32(_FRA_FWMASK, mask)
-        + codec.text(_FRA_IIFNAME, iif),
+        + codec.string_attribute(_FRA_IIFNAME, iif),
     )
 
 
@@ -139,7 +139,7 @@ def add_udp_port_rule(version: int, priority: int, table: int, port: int) -> Mes
         nl.RTM_NEWRULE,
         nl.NLM_F_CREATE | nl.NLM_F_EXCL,
         _pack_rule(version, priority, table)
-        + codec.text(_FRA_IIFNAME, "lo")
+        + codec.string_attribute(_FRA_IIFNAME, "lo")
         + codec.u8(_FRA_IP_PROTO, _IPPROTO_UDP)
         + codec.attribute(_FRA_DPORT_RANGE, struct.pack("=HH", port, port)),
     )
@@ -147,7 +147,7 @@ def add_udp_port_rule(version: int, priority: int, table: int, port: int) -> Mes
 
 def delete_rule(version: int, priority: int, table: int, *, iif: str) -> Message:
     """Revert `add_rule`."""
-    return Message(nl.RTM_DELRULE, 0, _pack_rule(version, priority, table) + codec.text(_FRA_IIFNAME, iif))
+    return Message(nl.RTM_DELRULE, 0, _pack_rule(version, priority, table) + codec.string_attribute(_FRA_IIFNAME, iif))
 
 
 def _pack_default_route(version: int, table: int, scope: int, route_type: int = nl.RTN_UNICAST) -> bytes:

@@ -108,7 +108,7 @@ class NetworkDevice:
 class Address:
     """One address of a device."""
 
-    index: int
+    ifindex: int
     interface: IPInterface
     scope: int
     is_vip: bool = False
@@ -160,7 +160,7 @@ class KernelRoute:
     table: int
     destination: IPNetwork
     gateway: IPAddress | None
-    device: int
+    ifindex: int
     mtu: int
     """The MTU of the route, or 0."""
     source: IPAddress | None = None

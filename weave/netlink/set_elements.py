@@ -7,7 +7,7 @@ Source: linux/netfilter/nf_tables.h.
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from weave.netlink.codec import Message, read_attributes, read_list, text
+from weave.netlink.codec import Message, read_attributes, read_list, string_attribute
 from weave.netlink.nftables import (
     GENERIC,
     NFNL_SUBSYS_NFTABLES,
@@ -48,7 +48,11 @@ def read_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 def dump_elements(family: int, table: str, name: str) -> Message:
     """Request all elements of a set."""
-    body = GENERIC.pack(family, 0, 0) + text(NFTA_SET_ELEM_LIST_TABLE, table) + text(NFTA_SET_ELEM_LIST_SET, name)
+    body = (
+        GENERIC.pack(family, 0, 0)
+        + string_attribute(NFTA_SET_ELEM_LIST_TABLE, table)
+        + string_attribute(NFTA_SET_ELEM_LIST_SET, name)
+    )
     return Message(NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETSETELEM, 0, body)
 
 

@@ -84,7 +84,9 @@ def disable_proxy_delay(device: int) -> Message:
     """Make a device answer proxy ARP at once. By default, the kernel delays each reply by up to 0.8 s."""
     parameters = codec.nested(nl.NDTA_PARMS, codec.u32(nl.NDTPA_IFINDEX, device), codec.u64(nl.NDTPA_PROXY_DELAY, 0))
     return Message(
-        nl.RTM_SETNEIGHTBL, 0, bytes([nl.AF_INET, 0, 0, 0]) + codec.text(nl.NDTA_NAME, "arp_cache") + parameters
+        nl.RTM_SETNEIGHTBL,
+        0,
+        bytes([nl.AF_INET, 0, 0, 0]) + codec.string_attribute(nl.NDTA_NAME, "arp_cache") + parameters,
     )
 
 

@@ -80,7 +80,9 @@ class WireGuardDevice:
 
 def get_device(family: int, name: str) -> Message:
     """Request a device and all its peers, as a dump."""
-    return Message(family, 0, GENERIC.pack(WG_CMD_GET_DEVICE, VERSION) + codec.text(WGDEVICE_A_IFNAME, name))
+    return Message(
+        family, 0, GENERIC.pack(WG_CMD_GET_DEVICE, VERSION) + codec.string_attribute(WGDEVICE_A_IFNAME, name)
+    )
 
 
 def set_device(family: int, name: str, private_key: bytes, port: int) -> Message:
@@ -119,7 +121,11 @@ def _peer_messages(family: int, name: str, peers: Sequence[bytes]) -> list[Messa
 
 def _set_device_message(family: int, name: str, *attributes: bytes) -> Message:
     return Message(
-        family, 0, GENERIC.pack(WG_CMD_SET_DEVICE, VERSION) + codec.text(WGDEVICE_A_IFNAME, name) + b"".join(attributes)
+        family,
+        0,
+        GENERIC.pack(WG_CMD_SET_DEVICE, VERSION)
+        + codec.string_attribute(WGDEVICE_A_IFNAME, name)
+        + b"".join(attributes),
     )
 
 

@@ -92,7 +92,7 @@ class Nftables:
         """Keep the request socket open during the `with` block, because closing it can block for milliseconds."""
         if self._netlink is None:
             self._netlink = self._sockets.enter_context(self._run_in_namespace(partial(Netlink, NETLINK_NETFILTER)))
-            self._own_ports = [self._netlink.port]
+            self._own_ports = [self._netlink.port_id]
         self._users += 1
         try:
             yield self._netlink
@@ -135,7 +135,7 @@ class Nftables:
         foreign = (
             None
             if received is None
-            else [notification for notification in received if notification.port not in self._own_ports]
+            else [notification for notification in received if notification.port_id not in self._own_ports]
         )
         for watcher in dict.fromkeys(self._watchers) if foreign != [] else ():
             watcher(foreign)

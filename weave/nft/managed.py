@@ -96,7 +96,7 @@ class ManagedTable:
         """During a pass, the netlink updates that are newer than the description that the pass loads."""
 
     @property
-    def kernel(self) -> Nftables:
+    def nft_client(self) -> Nftables:
         """Return the `Nftables` client. Changes made through this client do not count as drift."""
         return self._kernel or host_nftables()
 
@@ -124,7 +124,7 @@ class ManagedTable:
     @contextmanager
     def watch_for_drift(self) -> Iterator[None]:
         """Detect table changes by other programs during the `with` block. Use this to call `apply` before `run`."""
-        with self.kernel.subscribe(self._on_notifications):
+        with self.nft_client.subscribe(self._on_notifications):
             self._must_verify = True
             yield
 
@@ -132,7 +132,7 @@ class ManagedTable:
         """Reconcile until cancelled, and leave the tables in the kernel. Report readiness after the first pass."""
         with self.watch_for_drift():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.kernel.dispatch_notifications)
+                nursery.start_soon(self.nft_client.dispatch_notifications)
                 if self._conntrack is not None:
                     nursery.start_soon(self._conntrack.run)
                 await self.reconciler.run(task_status)
@@ -149,7 +149,7 @@ class ManagedTable:
         if self._replay is not None:
             self._replay.append(transaction)
         try:
-            self.kernel.transact(transaction, f"change elements of the nftables table {self._table_names}")
+            self.nft_client.transact(transaction, f"change elements of the nftables table {self._table_names}")
             self.changes += 1
         except NetlinkFailure as exc:
             if self._replay is None:
@@ -186,7 +186,7 @@ class ManagedTable:
             self.reconciler.trigger_at(trio.current_time() + REPAIR_DELAY_S)
 
     async def _reconcile(self) -> None:
-        self.kernel.poll()
+        self.nft_client.poll()
         for restore in self._restored_first if self._drifted else ():
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await restore()
@@ -200,7 +200,7 @@ class ManagedTable:
             for nft_set in table.sets
             if nft_set.update_method is SetUpdateMethod.DYNAMIC
         }
-        with self.kernel.keep_socket_open():
+        with self.nft_client.keep_socket_open():
             damaged = self._take_drifted_tables(desired)
             self._has_updates = False
             loaded = self._loaded
@@ -236,7 +236,7 @@ class ManagedTable:
     def _verify_kernel_tables(self, desired: Desired) -> None:
         """Compare the kernel's tables with the loaded ones, because notifications may have been lost."""
         for name, loaded in list(self._loaded.items()):
-            actual = self.kernel.table_schema(name)
+            actual = self.nft_client.table_schema(name)
             if loaded is None and actual is None:
                 continue
             if loaded is None or actual is None or not actual.matches(loaded):
@@ -256,7 +256,7 @@ class ManagedTable:
         for nft_set in loaded.sets:
             if nft_set.update_method is SetUpdateMethod.DYNAMIC:
                 continue
-            size = len(self.kernel.element_keys(loaded.name, nft_set.name))
+            size = len(self.nft_client.element_keys(loaded.name, nft_set.name))
             expected = len(updated.get(nft_set.name, nft_set).elements)
             if (expected and not size) if nft_set.has_intervals else size != expected:
                 return False
@@ -275,13 +275,13 @@ class ManagedTable:
             if table is None:
                 text += (
                     ""
-                    if (is_known and old is None) or self.kernel.table_schema(name) is None
+                    if (is_known and old is None) or self.nft_client.table_schema(name) is None
                     else delete_commands(name)
                 )
             elif old is not None and old.structure_text == table.structure_text:
                 text += diff_commands(old, table)
-            elif name not in drifted and (actual := self.kernel.table_schema(name)) and actual.matches(table):
-                text = text + ("" if await self.kernel.elements_match(table) else replace_elements_commands(table))
+            elif name not in drifted and (actual := self.nft_client.table_schema(name)) and actual.matches(table):
+                text = text + ("" if await self.nft_client.elements_match(table) else replace_elements_commands(table))
                 is_refilled = True
             else:
                 text = text + await self._replace_commands(table)
@@ -297,10 +297,10 @@ class ManagedTable:
     async def _replace_commands(self, table: Table) -> str:
         """Return the commands that delete and recreate a table, and restore the elements of its dynamic sets."""
         text = replace_commands(table)
-        actual = self.kernel.table_schema(table.name)
+        actual = self.nft_client.table_schema(table.name)
         for nft_set, source in existing_dynamic_sets(table, actual) if actual else ():
             try:
-                elements = await self.kernel.elements(table.name, nft_set, source)
+                elements = await self.nft_client.elements(table.name, nft_set, source)
             except EnvironmentFailure as exc:
                 log.warning(
                     "cannot preserve the connection state in an nftables set; open connections may be reset",
@@ -331,7 +331,7 @@ class ManagedTable:
         raise failure
 
     async def _run_transaction(self, text: str) -> None:
-        await self.kernel.load(text, f"load the nftables table {self._table_names}", self._advice)
+        await self.nft_client.load(text, f"load the nftables table {self._table_names}", self._advice)
         self.changes += 1
         if self._conntrack is not None:
             self._conntrack.trigger()

@@ -127,7 +127,7 @@ async def list_chain_json(table: TableName, chain: str, namespace: int | None) -
     return await _list_json(["chain", table.family, table.name, chain], namespace)
 
 
-async def counters(table: TableName) -> Mapping[str, int]:
+async def read_packet_counters(table: TableName) -> Mapping[str, int]:
     """Return the packet count of each named counter in a table; empty if the table does not exist."""
     listing = await _list_json(["counters", "table", table.family, table.name], None) or {}
     try:

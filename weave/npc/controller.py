@@ -30,7 +30,7 @@ from weave.npc.endpoints import EndpointStore, RouterEndpoint, subnets_of
 from weave.npc.http.denial_log import DeniedRequest
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel import reports
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
+from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
@@ -75,7 +75,7 @@ class PolicyController:
     source: PolicySource
     router_socket: Path
     pod_source: PodSource
-    kernel: PolicyNetlink
+    netlink: PolicyNetlink
     options: EnforcerOptions
     node_name: str = ""
     http_directory: Path = HTTP_DIRECTORY
@@ -126,7 +126,7 @@ class PolicyController:
             self._report_policy_required,
             impact="after a boot, containers may start before policy is enforced",
         )
-        self.enforcer = Enforcer(self.options, self.kernel)
+        self.enforcer = Enforcer(self.options, self.netlink)
         self.router_watch = RouterEndpointWatcher(self.router_socket, self.endpoint_store, self._trigger)
         addresses = ResolvedAddresses(self.domain_min_lifetime_s)
         self.domain_learner = DomainLearner(
@@ -143,7 +143,7 @@ class PolicyController:
 
     async def run(self) -> None:
         """Enforce policy; never returns."""
-        prepare_bridge()
+        enable_bridge_netfilter()
         await self.http.adopt_running_proxy()
         self._can_log_denials = await passes_dry_run(render_nflog_probe())
         if not self._can_log_denials:
@@ -166,14 +166,14 @@ class PolicyController:
         return self._reconciler, self.enforcer.drift_reconciler
 
     @property
-    def error(self) -> str:
+    def enforcement_error(self) -> str:
         """Return the enforcement error; empty if the current rules are loaded in the kernel."""
         return self._error or self.enforcer.drift_reconciler.error or ""
 
     @property
     def is_ready(self) -> bool:
         """Return whether the kernel has the rules for the current policies."""
-        return not self.error
+        return not self.enforcement_error
 
     @property
     def domain_rules_error(self) -> str:
@@ -238,9 +238,9 @@ class PolicyController:
         Rules without those containers would cut their connections, and would exempt them from deny rules.
         """
         is_first = self.compiler_input is None and self.enforcer.loaded_ruleset is None
-        if self.pod_source is not PodSource.CONTAINERS or self.endpoint_store.is_complete or not is_first:
+        if self.pod_source is not PodSource.CONTAINERS or self.endpoint_store.has_all_remote_endpoints or not is_first:
             return False
-        return None not in self.kernel.table_fingerprints()
+        return None not in self.netlink.table_fingerprints()
 
     async def _enforce(self, endpoints: Sequence[RouterEndpoint]) -> None:
         start = time.perf_counter()
@@ -292,8 +292,8 @@ class PolicyController:
             placed,
             cluster=replace(
                 self._unknown_label_guard.add_deny_rules(placed.cluster),
-                domains=self.domain_learner.addresses.addresses_by_pattern,
-                cluster_identity=self.endpoint_store.identity,
+                domains=self.domain_learner.resolved_addresses.addresses_by_pattern,
+                cluster_identity=self.endpoint_store.cluster_identity,
                 joined_endpoints=self.endpoint_store.joined_endpoints,
             ),
         )
@@ -311,7 +311,7 @@ class PolicyController:
     async def _block_new_containers(self, endpoints: Sequence[RouterEndpoint]) -> None:
         """Block new containers until the policies are loaded. Existing containers keep their connectivity."""
         self._error = f"policies are not loaded yet: {self.store.state.message}"
-        if self.kernel.table_fingerprints() != (None, None) or self.enforcer.loaded_ruleset is not None:
+        if self.netlink.table_fingerprints() != (None, None) or self.enforcer.loaded_ruleset is not None:
             return
         here = frozenset(address for endpoint in endpoints if endpoint.is_local for address in endpoint.addresses)
         await self.enforcer.enforce(self._compiler.compile(self.store.cluster, LocalPods(non_pod_addresses=here)))
@@ -339,7 +339,9 @@ class PolicyController:
         direction, policy = self.http.find_denying_policies(denied)
         self.denied_http_request_count += 1
         self.denials.add(
-            DeniedAttempt(source, destination, Protocol.TCP.value, denied.port, policy, direction, denied.request),
+            DeniedAttempt(
+                source, destination, Protocol.TCP.value, denied.port, policy, direction, denied.method_and_path
+            ),
             denied.source_port,
             trio.current_time(),
         )
@@ -352,7 +354,7 @@ class PolicyController:
                     source=source,
                     destination=destination,
                     port=denied.port,
-                    request=denied.request or "not HTTP",
+                    request=denied.method_and_path or "not HTTP",
                     held_back=held_back,
                 ),
             )
@@ -363,7 +365,7 @@ class PolicyController:
             where = (where[0], "other")
         self.denied_packet_counts[where] = self.denied_packet_counts.get(where, 0) + 1
         rules: PolicyRuleset | None = self.enforcer.loaded_ruleset
-        reason = None if rules is None else rules.denial_reasons.get(report.tag)
+        reason = None if rules is None else rules.denial_reasons.get(report.nflog_tag)
         self.denials.add(
             DeniedAttempt(
                 report.source,
@@ -377,7 +379,7 @@ class PolicyController:
             trio.current_time(),
         )
         held_back = self._log_rate_limit.admit(
-            f"{report.tag} {report.source} {report.destination}", trio.current_time()
+            f"{report.nflog_tag} {report.source} {report.destination}", trio.current_time()
         )
         if held_back is None:
             return

@@ -25,7 +25,7 @@ class DeniedAttempt(NamedTuple):
     policy: str
     """The names of the policies; empty if unknown."""
     direction: Direction | None
-    request: str = ""
+    http_method_and_path: str = ""
     """The method and path, if HTTP rules denied a request."""
 
 
@@ -62,12 +62,12 @@ class DenialLog:
     def add(self, attempt: DeniedAttempt, source_port: int, now: float) -> None:
         """Count a denied packet or request; retransmissions from the same source port count once."""
         self._expire_denials(now)
-        if attempt.request:
-            attempt = attempt._replace(request=self._truncate_request(attempt.request))
+        if attempt.http_method_and_path:
+            attempt = attempt._replace(http_method_and_path=self._truncate_request(attempt.http_method_and_path))
         if attempt not in self._counts:
-            self._requests[attempt.request] += 1
+            self._requests[attempt.http_method_and_path] += 1
         count = self._counts.setdefault(attempt, _DenialCount())
-        if attempt.request or not count.connections or count.source_port != source_port:
+        if attempt.http_method_and_path or not count.connections or count.source_port != source_port:
             count.connections += 1
         count.source_port = source_port
         count.last_seen_at = now
@@ -90,9 +90,9 @@ class DenialLog:
 
     def _evict_oldest(self) -> None:
         attempt, _ = self._counts.popitem(last=False)
-        self._requests[attempt.request] -= 1
-        if not self._requests[attempt.request]:
-            del self._requests[attempt.request]
+        self._requests[attempt.http_method_and_path] -= 1
+        if not self._requests[attempt.http_method_and_path]:
+            del self._requests[attempt.http_method_and_path]
 
     def reports(self, now: float, since_s: float) -> Sequence[DenialReport]:
         """Return the denials of the last `since_s` seconds, and drop expired ones."""
@@ -115,6 +115,6 @@ def _build_report(attempt: DeniedAttempt, count: _DenialCount, now: float) -> De
         "connections": count.connections,
         "seconds_ago": round(now - count.last_seen_at, 1),
     }
-    if attempt.request:
-        report["request"] = attempt.request
+    if attempt.http_method_and_path:
+        report["request"] = attempt.http_method_and_path
     return report

@@ -199,10 +199,10 @@ class EndpointStore:
 
     is_synced: bool = False
     """The router has reported its endpoints at least once."""
-    is_complete: bool = True
+    has_all_remote_endpoints: bool = True
     """False while a router that has just started waits for the endpoints of its peers."""
     hosts: MeshHosts = MeshHosts()
-    identity: ClusterIdentity = field(default_factory=ClusterIdentity)
+    cluster_identity: ClusterIdentity = field(default_factory=ClusterIdentity)
     joined_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
     _endpoints_by_mac: dict[str, RouterEndpoint] = field(default_factory=dict)
     _pre_restart_endpoints: dict[str, RouterEndpoint] = field(default_factory=dict)

@@ -83,8 +83,8 @@ class RouterEndpointWatcher:
             self._endpoints_generation = generation
             self.endpoint_store.apply(endpoints)
             self.endpoint_store.hosts = hosts
-            self.endpoint_store.identity = identity
-            self.endpoint_store.is_complete = is_endpoint_list_complete(response)
+            self.endpoint_store.cluster_identity = identity
+            self.endpoint_store.has_all_remote_endpoints = is_endpoint_list_complete(response)
             self.on_changed()
 
     def _handle_disconnect(self, reason: str) -> None:

@@ -28,7 +28,7 @@ from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, 
 from weave.defaults import MAX_PORT
 from weave.errors import EnvironmentFailure
 from weave.nft.hooks import ADMISSION, POLICY
-from weave.nft.runner import counters
+from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
 from weave.npc.explain.unmatched import find_ineffective_rule_peers, find_unmatched_selectors
@@ -141,7 +141,9 @@ def _build_metrics_app(controller: PolicyController) -> Starlette:
         return PlainTextResponse(text, media_type=CONTENT_TYPE)
 
     async def ready(_: Request) -> Response:
-        return PlainTextResponse(f"{controller.error or 'policy is enforced'}\n", 200 if controller.is_ready else 503)
+        return PlainTextResponse(
+            f"{controller.enforcement_error or 'policy is enforced'}\n", 200 if controller.is_ready else 503
+        )
 
     async def live(_: Request) -> Response:
         return PlainTextResponse("running\n")
@@ -169,7 +171,7 @@ async def _read_drop_counters() -> Mapping[str, int]:
         return {
             f"{table.family} {name}": count
             for table in (POLICY, ADMISSION)
-            for name, count in (await counters(table)).items()
+            for name, count in (await read_packet_counters(table)).items()
         }
     except EnvironmentFailure:
         return {}
@@ -182,7 +184,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     cluster = ClusterSnapshot() if placed is None else placed.cluster
     return {
         "ready": controller.is_ready,
-        "trouble": controller.error,
+        "trouble": controller.enforcement_error,
         "mode": controller.pod_source.value,
         "node": controller.node_name,
         "source": {
@@ -210,7 +212,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             if problem
         ],
         "kernel": {
-            "stands": None not in controller.kernel.table_fingerprints(),
+            "stands": None not in controller.netlink.table_fingerprints(),
             "intact": controller.enforcer.are_tables_intact(),
             "chains": 0 if rules is None else len(rules.chains),
             "sets": 0 if rules is None else len(rules.sets),

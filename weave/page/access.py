@@ -18,7 +18,7 @@ WRONG_TOKEN = "this needs the token of --ui-token-file, as `Authorization: Beare
 class AccessControl:
     """The access control settings of one listening socket: whether it is local-only, and the bearer token."""
 
-    is_local: bool
+    is_local_only: bool
     """Only local processes can connect."""
     token: str = ""
     """The token of `--ui-token-file`, or empty."""
@@ -28,7 +28,7 @@ class AccessControl:
         scheme, _, given = request.headers.get("authorization", "").partition(" ")
         if self.token and scheme.lower() == "bearer" and hmac.compare_digest(given.encode(), self.token.encode()):
             return None
-        if not self.is_local:
+        if not self.is_local_only:
             return (401, WRONG_TOKEN) if self.token else (403, NOT_HERE)
         # A web site can resolve its own name to this host, but it cannot change the name that the browser sends.
         return None if is_safe_host_header(request.headers.get("host", "")) else (403, WRONG_NAME)

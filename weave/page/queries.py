@@ -47,7 +47,7 @@ def query_routes(control: Control, access: AccessControl) -> Sequence[Route]:
 
     async def policies(query: Mapping[str, str]) -> object:
         address = _require_container_ip(control.report(), query.get("address", ""))
-        return {"Policies": await control.components.diagnosis.policies(address)}
+        return {"Policies": await control.components.diagnosis.policies_selecting(address)}
 
     return [
         Route(

@@ -39,7 +39,7 @@ def page_routes(control: Control, access: AccessControl) -> Sequence[Route]:
     """Return the HTTP routes of the web UI."""
 
     async def page(_: Request) -> Response:
-        if not access.is_local and not access.token:
+        if not access.is_local_only and not access.token:
             return error_response(403, "off", NOT_HERE)
         html, policy = build_html_and_csp()
         return Response(

@@ -16,13 +16,13 @@ from weave.controllers.containers import endpoints, names
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.features.clusters.name_controller import ClusterNameController
 from weave.features.networks.pods import PodInterfaces
-from weave.features.services.controller import Services
+from weave.features.services.controller import ServiceController
 from weave.names import PeerName
 from weave.router.controllers import GENERATION_BITS, Controllers
 from weave.router.state import LocalPeerState
 
 if TYPE_CHECKING:
-    from weave.features.clusters.controller import Clusters
+    from weave.features.clusters.controller import ClusterController
     from weave.features.clusters.kernel_routes import ClusterRoutes
     from weave.features.exports.addresses import ClusterSetIps
     from weave.features.exports.controller import Exports
@@ -40,10 +40,10 @@ class JoinedClusters:
         router: Controllers,
         state: LocalPeerState,
         networks: NetworkRegistry,
-        services: Services,
+        services: ServiceController,
         pods: PodInterfaces,
     ) -> None:
-        self.controller: Clusters | None = None
+        self.controller: ClusterController | None = None
         self.exports: Exports | None = None
         self._may_be_joining = state.incarnation > 1 and bool(router.settings.cluster_peer)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
@@ -157,10 +157,10 @@ def _build_clusters_controller(
     routes: "ClusterRoutes",
     networks: NetworkRegistry,
     watch: ChangeCounter,
-    services: Services,
+    services: ServiceController,
     pods: PodInterfaces,
-) -> "Clusters":
-    from weave.features.clusters.controller import ClusterDependencies, Clusters
+) -> "ClusterController":
+    from weave.features.clusters.controller import ClusterController, ClusterDependencies
     from weave.features.clusters.exchange import ImportTargets
 
     def endpoints_changed() -> None:
@@ -172,7 +172,7 @@ def _build_clusters_controller(
     links = router.link_manager
     assert settings.cluster is not None
     assert router.inter_cluster is not None
-    controller = Clusters(
+    controller = ClusterController(
         settings.cluster,
         settings.network_range,
         settings.cluster_peer,
@@ -208,7 +208,9 @@ def _build_clusterset_ips(router: Controllers) -> "ClusterSetIps":
     return ClusterSetIps(router.mesh, router.me, router.disk, router.address_manager, router.remote_addresses_changed)
 
 
-def _build_service_exports(router: Controllers, clusters: "Clusters", services: Services) -> "Exports":
+def _build_service_exports(
+    router: Controllers, clusters: "ClusterController", services: ServiceController
+) -> "Exports":
     from weave.features.exports.controller import ExportDependencies, Exports
 
     assert router.inter_cluster is not None

@@ -42,7 +42,7 @@ class RouterControl:
     # -- reports --------------------------------------------------------------------------------------------------
 
     @property
-    def ready(self) -> bool:
+    def is_ready(self) -> bool:
         """Return whether peers can connect and containers can be attached."""
         return self.components.ready
 
@@ -64,7 +64,7 @@ class RouterControl:
                 self.components.disk, targets, (), port=self.components.settings.port, replace=replace
             )
 
-    async def forget(self, targets: Sequence[str]) -> None:
+    async def forget_targets(self, targets: Sequence[str]) -> None:
         """Stop dialling these peer addresses. Unknown addresses are ignored; an invalid address fails the call."""
         for target in targets:
             normalize_address(target, self.components.settings.port)
@@ -86,7 +86,7 @@ class RouterControl:
         mesh.invitations.add_token(token, trio.current_time())
         return build_invitation(self.components.settings, mesh.core.peers(), token)
 
-    async def takeover(self, peer: str) -> int:
+    async def take_over_ranges(self, peer: str) -> int:
         """Take over the address space of a dead peer, given by name or nickname; return the number of addresses."""
         ipam = self.components.address_manager.ipam
         view = [owner for ring in ipam.views() for owner in ring.owners]
@@ -114,7 +114,7 @@ class RouterControl:
             )
         return await ipam.take_over_ranges(matches[0])
 
-    async def hand_over(self) -> None:
+    async def hand_over_ranges(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
         if self.components.mesh.core.has_clone():
             raise Conflict(
@@ -171,7 +171,7 @@ class RouterControl:
         """Return whether the router has finished waiting for its peers' state after start-up."""
         return self.components.synced.is_set()
 
-    def cluster(self) -> LocalCluster | None:
+    def local_cluster(self) -> LocalCluster | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
         settings = self.components.settings
         return (
@@ -184,7 +184,7 @@ class RouterControl:
             }
         )
 
-    async def joined_generation(self, after: int | None) -> int:
+    async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
         """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
         return await self.components.clusters.endpoint_watch.wait_for_change(after)
 
@@ -193,7 +193,7 @@ class RouterControl:
         controller = self.components.clusters.controller
         return [] if controller is None else controller.endpoints()
 
-    async def name_service(self) -> IPAddress:
+    async def ensure_dns_server_address(self) -> IPAddress:
         """Return the address of the DNS server, which is an address of the bridge."""
         bridge = await self.components.address_manager.bridge_address()
         addresses = (address.ip for address in self.components.datapath.bridge_addresses())

@@ -207,7 +207,7 @@ class Controllers:
         self.settings = settings
         self.me = state.identity.public.name
         self.uid = secrets.randbits(UID_BITS)
-        self.targets = [*settings.peers, *state.targets]
+        self.targets = [*settings.peers, *state.dial_targets]
         self.disk = MonitoredStore(store)
         self.datapath = datapath
         self.secure = secure
@@ -262,7 +262,7 @@ class Controllers:
                 store=self.disk,
                 publish=partial(self.mesh.publish, IPAM_CHANNEL),
                 send=self._send_ipam_message,
-                is_copied=state.is_copied,
+                is_copied=state.is_restored_or_copied,
                 before_request=self.mesh.detect_resume,
             )
         )
@@ -307,7 +307,7 @@ class Controllers:
             record_store=self.record_store,
             local_peer=self.me,
             removed=DnsNameTombstones(settings.socket),
-            is_restored=state.is_copied,
+            is_restored=state.is_restored_or_copied,
         )
         self.service_names = KubernetesDnsController(self.disk, self.record_store, cluster_zone)
         self.name_servers = (
@@ -320,7 +320,7 @@ class Controllers:
         if self.record_store is not None:
             self.record_store.is_syncing.subscribe(lambda: not self.synced.is_set())
             # Without its state, a host of a joined cluster would resolve local names to other clusters.
-            is_outdated = state.is_copied or (state.is_first_start and settings.cluster is not None)
+            is_outdated = state.is_restored_or_copied or (state.is_first_start and settings.cluster is not None)
             self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_set())
 
     def _build_containers(self, state: LocalPeerState) -> None:
@@ -350,7 +350,7 @@ class Controllers:
             admission=PolicyReadinessGate(datapath),
             remote_endpoints=remote_endpoints,
             copies=ChecksummedFileStore(settings.socket),
-            is_restored=state.is_copied,
+            is_restored=state.is_restored_or_copied,
         )
         self.leases = IpamLeases(self.disk, self.address_manager)
         self.range_watch = RouteOverlapMonitor(

@@ -38,7 +38,7 @@ from weave.features.podman.plugin import NetavarkPlugin
 from weave.features.podman.ports import PublishedPorts
 from weave.features.policy_guard.controller import PolicyFailClosedGuard
 from weave.features.policy_rollback.controller import PolicyRollbackController, journal_file
-from weave.features.services.controller import Services
+from weave.features.services.controller import ServiceController
 from weave.features.vip.feature import VipFeature
 from weave.mesh.invitations import JOIN_PREVIEW
 from weave.names import PeerName
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from weave.features.bgp.controller import BgpSpeaker
     from weave.features.diagnosis.service import DiagnosisService
     from weave.features.docker.controller import DockerService
-    from weave.features.revocation.controller import Revocations
+    from weave.features.revocation.controller import RevocationController
     from weave.net import SecureLinks
 
 
@@ -124,7 +124,7 @@ class RouterFeatures(Controllers):
             attachments=self.containers.attachments,
         )
         datapath.restore_table_before_snat(self.vips.dnat.return_tables)  # or the replies of backends are masqueraded
-        self.services = Services(
+        self.services = ServiceController(
             settings,
             mesh=self.mesh,
             me=self.me,
@@ -266,12 +266,16 @@ class RouterFeatures(Controllers):
             anycast=AnycastAddressTracker(self.mesh, self.me, self.vips.controller.handover.exchange_conntrack_entries),
         )
 
-    def _build_revocations(self) -> "Revocations | None":
+    def _build_revocations(self) -> "RevocationController | None":
         if self.revocation_gate is None:
             return None
-        from weave.features.revocation.controller import KnownHosts, Revocations, TunnelOperations  # needs a password
+        from weave.features.revocation.controller import (  # needs a password
+            KnownHosts,
+            RevocationController,
+            TunnelOperations,
+        )
 
-        return Revocations(
+        return RevocationController(
             self.me,
             self.revocation_gate,
             [self.mesh, *filter(None, [self.inter_cluster])],

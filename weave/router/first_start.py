@@ -19,7 +19,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.config.settings import Settings
 from weave.controllers.containers.range_watch import is_inside_range
 from weave.errors import LocalError
-from weave.ipam import Consensus
+from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.encoding.rows import table_names
 from weave.mesh.dialing.dial_address import normalize_address, split_address
@@ -55,7 +55,7 @@ async def prepare_first_start(
     resolved = await _resolve_targets(settings.peers, settings.port)
     check_no_host_ip_in_range(settings.ipalloc_range, local_addresses, resolved)
     settings = set_consensus_host_count(settings, local_addresses, resolved)
-    if lost_state_evidence and settings.is_default_ipalloc_init and settings.ipalloc_init == Consensus(1):
+    if lost_state_evidence and settings.is_default_ipalloc_init and settings.ipalloc_init == ConsensusMode(1):
         return replace(settings, ipalloc_init=RejoinMode(lost_state_evidence))
     return settings
 
@@ -103,7 +103,7 @@ def set_consensus_host_count(settings: Settings, local_addresses: Mapping[IPAddr
     other_targets = [
         target for target in settings.peers if not _is_own_address(target, settings.port, local_addresses, resolved)
     ]
-    return replace(settings, ipalloc_init=Consensus(len(other_targets) + 1))
+    return replace(settings, ipalloc_init=ConsensusMode(len(other_targets) + 1))
 
 
 def _is_own_address(target: str, port: int, local_addresses: Iterable[IPAddress], resolved: Found) -> bool:

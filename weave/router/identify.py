@@ -17,7 +17,7 @@ from weave.router.state import load_local_peer_state
 DATABASE = "weave.db"
 
 
-async def identify(state_dir: Path) -> PeerName:
+async def ensure_peer_identity(state_dir: Path) -> PeerName:
     """Return the peer name, after making sure that the identity is stored in the state file."""
     try:
         async with open_store(state_dir / DATABASE, contents="the identity of this peer") as store:
@@ -33,7 +33,7 @@ def main() -> None:
     state_dir = Path(sys.argv[1])
     try:
         state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        name = trio.run(identify, state_dir)
+        name = trio.run(ensure_peer_identity, state_dir)
     except OSError as exc:
         sys.exit(f"weave router: cannot create {state_dir}: {exc.strerror}")
     except WeaveError as exc:

@@ -136,11 +136,11 @@ async def serve_clients(
 ) -> None:
     """Start the control API, web UI and metrics servers; return once they are listening."""
     statistics = ApiStatistics()
-    pages = page_routes(control, AccessControl(is_local=True))
+    pages = page_routes(control, AccessControl(is_local_only=True))
     await nursery.start(partial(serve, control, settings.socket, pages, features=features, statistics=statistics))
     if settings.metrics_addr is not None:
         host, port = settings.metrics_addr
-        access = AccessControl(is_local=ip_address(host).is_loopback, token=settings.ui_token)
+        access = AccessControl(is_local_only=ip_address(host).is_loopback, token=settings.ui_token)
         await nursery.start(
             partial(serve_public, control, host, port, page_routes(control, access), statistics=statistics)
         )

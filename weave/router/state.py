@@ -72,7 +72,7 @@ def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool
     return True
 
 
-def is_copied(marker: LastStartMarker | None, peer: PeerName, incarnation: int) -> bool:
+def is_state_restored_or_copied(marker: LastStartMarker | None, peer: PeerName, incarnation: int) -> bool:
     """Return whether the state file is a restored backup or was copied from another host.
 
     That is the case if `marker`, the marker file of the latest router start, is missing, names another peer, or has a
@@ -92,10 +92,10 @@ class LocalPeerState:
     identity: Identity
     incarnation: int
     """Increases with every start, so that new gossip entries supersede the entries of earlier starts."""
-    targets: tuple[str, ...]
+    dial_targets: tuple[str, ...]
     mesh_tables: Mapping[str, Mapping[bytes, bytes]]
     """The stored entries of the durable channels, and the discovered peers."""
-    is_copied: bool = False
+    is_restored_or_copied: bool = False
     """Whether the state file was restored or copied. It may be outdated, or from another machine."""
     inter_cluster_mesh_tables: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=dict)
     """The stored entries of the inter-cluster mesh; empty unless the last router process had a `--cluster-name`."""
@@ -105,7 +105,7 @@ class LocalPeerState:
     @property
     def may_be_outdated(self) -> bool:
         """Return whether the kernel or the peers may have newer state, because the state file is restored or new."""
-        return self.is_copied or self.is_first_start
+        return self.is_restored_or_copied or self.is_first_start
 
     @property
     def is_first_start(self) -> bool:
@@ -130,7 +130,11 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     identity = Identity.from_seed(seed)
     incarnation = int.from_bytes(rows.get(INCARNATION_KEY, b""))
     note = None if database is None else read_start_marker(database)
-    was_copied = database is not None and NOTED_KEY in rows and is_copied(note, identity.public.name, incarnation)
+    was_copied = (
+        database is not None
+        and NOTED_KEY in rows
+        and is_state_restored_or_copied(note, identity.public.name, incarnation)
+    )
     if note is not None and note.peer == identity.public.name:
         incarnation = max(incarnation, note.incarnation)
     incarnation += 1

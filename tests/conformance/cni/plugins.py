@@ -90,7 +90,7 @@ def ours(lab: Lab, place: Path, bare: str) -> list[Plugin]:
     client = lab.client("h1")
 
     def held() -> int:
-        owned = client.value("GET", "ip")
+        owned = client.request_json("GET", "ip")
         assert isinstance(owned, dict)
         return sum(len(row["addrs"]) for row in owned["owned"] if row["containerid"] != "weave:expose")
 
@@ -168,7 +168,7 @@ def _selecting_pod(client: Client, place: Path) -> str:
         "ipam": {**_host_local(place, "10.74.0.0/16"), "routes": []},
     }
     pod = {"pod": "conf/pod", "uid": "1-1", "interfaces": [{"interface": "net1", "configuration": lan}]}
-    client.value("POST", "pods", body={"changed": [pod], "used": True, "begins": True, "ends": True})
+    client.request_json("POST", "pods", body={"changed": [pod], "used": True, "begins": True, "ends": True})
     return "K8S_POD_NAMESPACE=conf;K8S_POD_NAME=pod;K8S_POD_UID=1-1"
 
 

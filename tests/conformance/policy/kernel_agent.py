@@ -9,7 +9,7 @@ from ipaddress import ip_address
 
 import trio
 
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, prepare_bridge
+from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import NamespacedName
 from weave.npc.ruleset.compiler import Compiler, LocalPods
@@ -17,7 +17,7 @@ from weave.npc.source.store import ObjectRemoved, PolicyStore, parse_changed_obj
 
 
 async def main() -> None:
-    prepare_bridge()
+    enable_bridge_netfilter()
     store, compiler = PolicyStore(), Compiler()
     with PolicyNetlink() as kernel:
         enforcer = Enforcer(EnforcerOptions(), kernel)

@@ -25,7 +25,7 @@ def cluster(world: World) -> ClusterSnapshot:
 
 def by_evaluator(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
     policies = PolicyIndex(cluster(world))
-    pods = policies.cluster.pods
+    pods = policies.snapshot.pods
 
     def is_allowed(probe: Probe) -> bool:
         source, destination = (pods[NamespacedName(*end.split("/"))] for end in (probe.source, probe.destination))

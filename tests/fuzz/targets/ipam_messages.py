@@ -7,9 +7,9 @@ refuses, and keeps its invariants. Allowed: nothing is raised.
 from ipaddress import ip_network
 from random import Random
 
-from weave.ipam.blocks import Block
+from weave.ipam.blocks import AddressBlock
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
-from weave.ipam.bootstrap.modes import Consensus, Seed
+from weave.ipam.bootstrap.modes import ConsensusMode, SeedMode
 from weave.ipam.bootstrap.paxos import Ballot, Vote
 from weave.ipam.core import IpamCore
 from weave.ipam.encoding import entries, messages
@@ -58,7 +58,7 @@ def check(core: IpamCore) -> None:
 
 
 def founded() -> IpamCore:
-    core = IpamCore(me=ME, range_=RANGE, default_subnet=None, init=Seed((ME, OTHER)), rng=Random(1), stored={})
+    core = IpamCore(me=ME, range_=RANGE, default_subnet=None, init=SeedMode((ME, OTHER)), rng=Random(1), stored={})
     core.start(0.0)
     core.peers_changed(frozenset({OTHER}), {}, 0.0)
     core.allocate(1, "c1", None, 0.0)
@@ -67,7 +67,7 @@ def founded() -> IpamCore:
 
 
 def unfounded() -> IpamCore:
-    core = IpamCore(me=ME, range_=RANGE, default_subnet=None, init=Consensus(3), rng=Random(1), stored={})
+    core = IpamCore(me=ME, range_=RANGE, default_subnet=None, init=ConsensusMode(3), rng=Random(1), stored={})
     core.start(0.0)
     core.peers_changed(frozenset({OTHER}), {}, 0.0)
     core.allocate(1, "c1", None, 0.0)
@@ -82,7 +82,7 @@ def _seeds() -> list[bytes]:
     core = founded()
     address_range, keys = core.address_range, entries.GossipKeyCodec(core.address_range)
     base = address_range.start
-    remote, local = Range(Block(base + 128, 64), OTHER, 4, OTHER), Range(Block(base, 32), OTHER, 1, ME)
+    remote, local = Range(AddressBlock(base + 128, 64), OTHER, 4, OTHER), Range(AddressBlock(base, 32), OTHER, 1, ME)
     vote = Vote(3, True, Ballot(5, OTHER), Ballot(4, OTHER), (ME, OTHER))
     sent = [
         RequestSpace(7, base + 1, base + 9),
@@ -91,7 +91,7 @@ def _seeds() -> list[bytes]:
         RingViewRequest(10, OTHER),
         RingViewResponse(11, (local, remote)),
         HandoverMessage(12, (local,)),
-        RequestSpace(13, base + 3, base + 5, is_in_use=True),
+        RequestSpace(13, base + 3, base + 5, is_used_by_sender=True),
         RingViewResponse(14, (remote,), ((base, base + 2),)),
     ]
     published = [(keys.range_key(each.block), entries.encode_range(RING, each)) for each in (remote, local)]

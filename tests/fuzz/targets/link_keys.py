@@ -13,7 +13,7 @@ from weave.net.crypt import key_messages, probe_messages
 from weave.net.crypt.candidates import read_features
 from weave.net.crypt.key_effects import LocalIdentity, SendKeyExchangeMessage
 from weave.net.crypt.key_exchange import KeyExchange
-from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
+from weave.net.crypt.key_messages import KeyExchangeParameters, UnderlayAddressPair
 from weave.net.crypt.probe_messages import TunnelProbe
 from weave.net.vxlan_probe import probe
 from weave.noise.keys import KeyPair
@@ -22,10 +22,10 @@ from weave.wire import WireError, pack, unpack
 LOW, HIGH = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 _STATIC = {LOW: KeyPair.from_private(b"\1" * 32), HIGH: KeyPair.from_private(b"\2" * 32)}
 _VXLAN_BYTES = 8
-_PAIR = AddressPair(ip_address("192.0.2.1"), ip_address("192.0.2.2"))
+_PAIR = UnderlayAddressPair(ip_address("192.0.2.1"), ip_address("192.0.2.2"))
 
 
-def _end(name: PeerName, other: PeerName, pair: AddressPair) -> KeyExchange:
+def _end(name: PeerName, other: PeerName, pair: UnderlayAddressPair) -> KeyExchange:
     rng = Random(1)
     key_exchange = KeyExchange(
         LocalIdentity(name, _STATIC[name], 1, (b"p" * 32,)),
@@ -41,7 +41,7 @@ def _end(name: PeerName, other: PeerName, pair: AddressPair) -> KeyExchange:
 
 def _conversation() -> tuple[dict[PeerName, KeyExchange], list[tuple[PeerName, bytes]]]:
     """Return both ends after a key agreement, and the messages sent: receiver and payload."""
-    ends = {LOW: _end(LOW, HIGH, _PAIR), HIGH: _end(HIGH, LOW, AddressPair(_PAIR.other, _PAIR.own))}
+    ends = {LOW: _end(LOW, HIGH, _PAIR), HIGH: _end(HIGH, LOW, UnderlayAddressPair(_PAIR.other, _PAIR.own))}
     messages: list[tuple[PeerName, bytes]] = []
     queue = [(HIGH, effect.payload) for effect in ends[LOW].rekey(2.0) if isinstance(effect, SendKeyExchangeMessage)]
     while queue:

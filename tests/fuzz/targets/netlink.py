@@ -53,7 +53,7 @@ _ASSOCIATION = xfrm.add_association(xfrm.SecurityAssociation(_POLICY.source, _PO
 _PEER = wireguard.WireGuardPeer(
     b"k" * 32, endpoint=(_POLICY.source, 6785), allowed_ips=frozenset({ip_network("fd77::7/128")})
 )
-_WORDS = codec.text(nl.NLMSGERR_ATTR_MSG, "no")
+_WORDS = codec.string_attribute(nl.NLMSGERR_ATTR_MSG, "no")
 _ERROR = bytes(4) + codec.HEADER.pack(20, 16, 0, 1, 0) + _WORDS
 SEEDS: list[bytes] = [
     b"\0" + _LINK,

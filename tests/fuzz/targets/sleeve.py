@@ -116,7 +116,7 @@ def _seeds() -> list[bytes]:
     messages = [
         Keys(b"s" * 32, (PSK,)),
         PeerListChunk((PeerConfig("h2", key, (ADDRESS,)),), is_last_chunk=True),
-        MacUpdate(((b"\2\0\0\0\0\1", "h2"),), replaces_all=True),
+        MacUpdate(((b"\2\0\0\0\0\1", "h2"),), is_full_sync=True),
         SleeveStatus((status,), {"lost": 1}),
     ]
     fragments = b"".join(_FRAGMENT.pack(3, 3, index, 200) for index in range(4))

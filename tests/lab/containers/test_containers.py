@@ -25,7 +25,7 @@ def box(shared: World) -> Iterator[Box]:
 
 def addresses_held(shared: World, host: str) -> dict[str, list[str]]:
     """Return who holds which addresses on a host, as the allocator knows it."""
-    owned = shared.lab.client(host).value("GET", "ip")
+    owned = shared.lab.client(host).request_json("GET", "ip")
     assert isinstance(owned, dict)
     return {row["containerid"]: row["addrs"] for row in owned["owned"]}
 
@@ -141,11 +141,11 @@ def test_a_failed_attach_leaves_nothing(shared: World) -> None:
     assert "no container 'nowhere'" in shared.refused("h1", "attach", "nowhere")
     assert "is not running" in shared.refused("h1", "attach", "/run/netns/nowhere")
     with pytest.raises(Refused, match="cannot open the network namespace"):
-        shared.lab.client("h1").call(
+        shared.lab.client("h1").request_or_raise(
             "PUT", "attachment", "nowhere", body={"netns": "/run/netns/nowhere", "fqdns": ["nowhere.weave.local."]}
         )
     with pytest.raises(Refused, match="not a network namespace"):
-        shared.lab.client("h1").call("PUT", "attachment", "nowhere", body={"netns": "/etc/hostname"})
+        shared.lab.client("h1").request_or_raise("PUT", "attachment", "nowhere", body={"netns": "/etc/hostname"})
     assert addresses_held(shared, "h1") == before
     assert shared.inside("h1", "ip", "-br", "link") == links
     assert "nowhere" not in names_of(shared.report("h1"))
@@ -202,11 +202,11 @@ def test_attach_prints_one_line_to_stdout_and_errors_to_stderr(shared: World, bo
 
 def test_labels_propagate_to_every_host_and_to_watchers(shared: World, box: Box) -> None:
     client = shared.lab.client("h1")
-    before = client.value("GET", "endpoints")
+    before = client.request_json("GET", "endpoints")
     assert isinstance(before, dict)
     shared.weave("h1", "attach", "--label", "weave.local/namespace=shop", "--label", "app=web", box.netns)
     labels = {"app": "web", "weave.local/namespace": "shop"}
-    seen = client.value("GET", "endpoints", query={"after": str(before["generation"])})
+    seen = client.request_json("GET", "endpoints", query={"after": str(before["generation"])})
     assert isinstance(seen, dict)
     assert seen["generation"] != before["generation"]
     [endpoint] = [row for row in seen["endpoints"] if row["container"] == box.netns]

@@ -51,7 +51,7 @@ def test_detach_releases_the_addresses_of_both_families(net: World) -> None:
         net.attach("h1", box)
         assert {ip_address(item.partition("/")[0]).version for item in box.addresses()} == {4, 6}
         net.weave("h1", "detach", box.netns)
-        held = {row["containerid"] for row in net.lab.client("h1").value("GET", "ip")["owned"]}
+        held = {row["containerid"] for row in net.lab.client("h1").request_json("GET", "ip")["owned"]}
         assert box.netns not in held
 
 

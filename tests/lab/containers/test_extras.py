@@ -81,7 +81,7 @@ def test_default_route_can_point_to_the_other_network(shared: World, boxes: tupl
     shared.weave("h1", "attach", "--default-route", box.netns)
     wanted = {"interface": "net1", "configuration": json.loads(lan.read_text()), "gateways": ["192.0.2.254"]}
     client, query = shared.lab.client("h1"), {"netns": str(box.path)}
-    client.value("PUT", "extra", box.netns, query=query, body=wanted)
+    client.request_json("PUT", "extra", box.netns, query=query, body=wanted)
     assert "via 192.0.2.254 dev net1" in box.run("ip", "route", "get", "198.18.0.1")
     shared.weave("h1", "detach", "--interface", "net1", box.netns)
     assert "dev ethwe" in box.run("ip", "route", "get", "198.18.0.1"), "the former default route is back"

@@ -31,7 +31,7 @@ from tests.lab.world import LAB, SECRET, World
 from weave.api.report import MODE_NONE, MODE_VXLAN
 from weave.features.flow_cache.controller import reason_unsupported
 from weave.lab.names import SWITCH, namespace
-from weave.net.naming import host_interface
+from weave.net.naming import host_veth_name
 from weave.system.checksum import checksum
 
 pytestmark = [*LAB, pytest.mark.skipif(bool(reason_unsupported()), reason=reason_unsupported())]
@@ -57,7 +57,7 @@ class Network:
         return self.running.world
 
     def port_of(self, name: str) -> str:
-        return host_interface(namespace(self.world.lab.name, HOSTS[name], name), "ethwe")
+        return host_veth_name(namespace(self.world.lab.name, HOSTS[name], name), "ethwe")
 
     def ends(self, server: str, version: int, kind: int) -> tuple[socket.socket, socket.socket]:
         """Return a connected socket of the client, and the bound socket of the server."""
@@ -317,7 +317,7 @@ def test_conntrack_accepts_a_cached_connection_and_weave_flows_counts_it(
     assert accepted.recv(1) == b""  # the FIN takes the normal path, far outside the window that conntrack has seen
 
     def counted() -> int:
-        report = network.world.lab.client("h1").value("GET", "flows")
+        report = network.world.lab.client("h1").request_json("GET", "flows")
         assert isinstance(report, dict)
         return sum(row["Bytes"] or 0 for row in report["Flows"] if row["Port"] == accepted.getsockname()[1])
 
@@ -377,7 +377,9 @@ def test_an_address_that_was_detached_cannot_send(network: Network) -> None:
     flow.wait_until_cached()
     client = network.sockets.tap(("h1", "client"), "ethwe")
     payload, frame = sample_frame(flow, client)
-    network.world.lab.client("h1").call("DELETE", "attachment", container, body={"addresses": [f"{extra}/12"]})
+    network.world.lab.client("h1").request_or_raise(
+        "DELETE", "attachment", container, body={"addresses": [f"{extra}/12"]}
+    )
     delivered = network.sockets.tap(("h1", "near"), "ethwe")
     client.send(frame)
     network.cached_udp("near")

@@ -54,7 +54,7 @@ def test_container_mtu_follows_the_smallest_host_mtu(net: World) -> None:
         assert "that host limits the MTU of the network; this host supports 1450" in net.weave("h1", "status", "links")
         net.wait(
             "h1",
-            lambda _: {row["mtu"] for row in net.lab.client("h1").value("GET", "attachments")} == {SMALL, 1200},
+            lambda _: {row["mtu"] for row in net.lab.client("h1").request_json("GET", "attachments")} == {SMALL, 1200},
             "shows another MTU",
         )
 

@@ -18,8 +18,8 @@ from weave.features.balancing.host_table import read_table
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import SlotAssignment, assign_slots
-from weave.features.services.namespaces import Client
-from weave.features.services.tables import ClientBalancerTables, load_table
+from weave.features.services.namespaces import ServiceClient
+from weave.features.services.tables import ClientBalancerTables, load_services_table
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
@@ -80,7 +80,7 @@ def place() -> Iterator[Namespace]:
 @pytest.mark.parametrize("by_netlink", [False, True])
 def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -> None:
     assert place.read() is None
-    trio.run(partial(load_table, place.descriptor, FULL, is_filled=not by_netlink))
+    trio.run(partial(load_services_table, place.descriptor, FULL, is_filled=not by_netlink))
     content = FrontendTable(SERVICES, FULL)
     place.send(content.initial_fill_transactions() if by_netlink else iter(()))
     assert place.read() == FULL
@@ -89,7 +89,7 @@ def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -
 
 
 def test_a_service_without_backends_is_read_by_its_address_and_can_be_removed(place: Namespace) -> None:
-    trio.run(load_table, place.descriptor, {Frontend(V4, "tcp", 80): SlotAssignment()})
+    trio.run(load_services_table, place.descriptor, {Frontend(V4, "tcp", 80): SlotAssignment()})
     content = FrontendTable(SERVICES, place.read())
     assert content.frontends == {Frontend(V4, "tcp", 0): SlotAssignment()}
     place.send(content.apply(content.replacement_changes({})))
@@ -97,7 +97,7 @@ def test_a_service_without_backends_is_read_by_its_address_and_can_be_removed(pl
 
 
 def test_100_backends_all_get_connections(place: Namespace) -> None:
-    trio.run(load_table, place.descriptor, FULL)
+    trio.run(load_services_table, place.descriptor, FULL)
     with place.socket() as server:
         server.bind(("", 8080))
         server.listen()
@@ -113,7 +113,7 @@ def test_100_backends_all_get_connections(place: Namespace) -> None:
 
 @pytest.mark.parametrize("port", [10000, 15000, 20000])
 def test_a_port_range_keeps_the_port(place: Namespace, port: int) -> None:
-    trio.run(load_table, place.descriptor, FULL)
+    trio.run(load_services_table, place.descriptor, FULL)
     with place.socket(socket.SOCK_DGRAM) as server, place.socket(socket.SOCK_DGRAM) as client:
         server.bind(("", port))
         client.sendto(b"media", (str(V4), port))
@@ -122,7 +122,7 @@ def test_a_port_range_keeps_the_port(place: Namespace, port: int) -> None:
 
 def test_other_clients_than_the_allowed_ones_are_dropped(place: Namespace) -> None:
     allowed = (parse_network("10.32.1.0/24"),)
-    trio.run(load_table, place.descriptor, {Frontend(V4, "udp", 53): slots(1, source_ranges=allowed)})
+    trio.run(load_services_table, place.descriptor, {Frontend(V4, "udp", 53): slots(1, source_ranges=allowed)})
     with place.socket(socket.SOCK_DGRAM) as client, pytest.raises(PermissionError):
         client.sendto(b"x", (str(V4), 53))
     with place.socket(socket.SOCK_DGRAM) as client:
@@ -132,7 +132,7 @@ def test_other_clients_than_the_allowed_ones_are_dropped(place: Namespace) -> No
 
 def test_refused_connections_are_retried_at_the_backend_that_listens(place: Namespace) -> None:
     ports = {80: slots(2), 81: slots(2, 9), 82: slots(1, 9)}
-    trio.run(load_table, place.descriptor, {Frontend(V4, "tcp", port): item for port, item in ports.items()})
+    trio.run(load_services_table, place.descriptor, {Frontend(V4, "tcp", port): item for port, item in ports.items()})
     with ExitStack() as stack:
 
         def connect(port: int) -> socket.socket:
@@ -154,7 +154,7 @@ def test_refused_connections_are_retried_at_the_backend_that_listens(place: Name
 
 
 async def test_a_table_that_a_container_has_flushed_is_restored(place: Namespace) -> None:
-    client, tables = Client("", "", "", (), place.path), ClientBalancerTables()
+    client, tables = ServiceClient("", "", "", (), place.path), ClientBalancerTables()
     content = {Frontend(V4, "tcp", 80): slots(2)}
     await tables.track_clients([client], is_complete=True)
     await tables.apply({client: content})

@@ -171,7 +171,7 @@ def test_a_new_container_is_isolated_before_its_first_packet(
         assert received.stdout is not None
         assert received.stdout.readline().strip() == "listening"
         with program(open_network, "shop", SHOUT, address, PORT):
-            world.lab.client("h1").value(
+            world.lab.client("h1").request_json(
                 "PUT",
                 "attachment",
                 box.netns,
@@ -259,7 +259,7 @@ def test_entities_match_every_address_of_a_host(open_network: Controllers, addre
     world.weave("h2", "expose", f"{spare['h2']}/12")
     world.inside("h2", "ip", "address", "add", "203.0.113.9/32", "dev", "lo")
     world.until(
-        lambda: str(Client(open_network.socket("h1")).value("GET", "policy", "state")),
+        lambda: str(Client(open_network.socket("h1")).request_json("GET", "policy", "state")),
         lambda state: all(address in state for address in ("203.0.113.9", *spare.values())),
         "h1 does not learn the new addresses",
     )
@@ -340,7 +340,7 @@ def test_a_restarted_router_remembers_the_addresses_of_a_host_that_is_down(open_
     world = open_network.world
 
     def hosts() -> list[dict[str, Any]]:
-        response = world.lab.client("h1").value("GET", "endpoints")
+        response = world.lab.client("h1").request_json("GET", "endpoints")
         assert isinstance(response, dict)
         return list(response["hosts"]) if response["hosts_complete"] else []
 

@@ -66,12 +66,12 @@ def test_the_details_list_policies_and_check_a_path(net: World, page: Page) -> N
 
 def test_the_tables_match_the_report(net: World, page: Page) -> None:
     with net.box("h1", "plain") as plain:
-        net.lab.client("h1").value("PUT", "attachment", MARKUP, body={"netns": str(plain.path)})
+        net.lab.client("h1").request_json("PUT", "attachment", MARKUP, body={"netns": str(plain.path)})
         page.go(view="containers")
         page.shows(MARKUP[:12], "tbody")
         page.shows("9 containers")
         assert page.run("[document.images.length, document.title]") == [0, "weave on h1"]
-    net.lab.client("h1").call("DELETE", "attachment", MARKUP)
+    net.lab.client("h1").request_or_raise("DELETE", "attachment", MARKUP)
     page.go(view="names")
     net.until(
         lambda: ({tuple(row[:2]) for row in page.cells()}, net.report("h1")["DNS"]["Entries"]),

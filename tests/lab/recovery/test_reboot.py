@@ -61,7 +61,7 @@ def configuration(hosts: World) -> dict[str, Any]:
 
 
 def allocations(hosts: World) -> set[str]:
-    owned = hosts.lab.client("h1").value("GET", "ip")
+    owned = hosts.lab.client("h1").request_json("GET", "ip")
     assert isinstance(owned, dict)
     return {row["containerid"] for row in owned["owned"]}
 
@@ -112,7 +112,7 @@ def configure(hosts: World, directory: Path) -> None:
     add_interfaces_through_cni(hosts, directory)
     hosts.weave("h1", "service", "add", "shop", "80", "--of", "web", "--outside", EXTERNAL_IP)
     hosts.weave("h1", "egress", "add", EGRESS_IP, "--from", "label:app=db")
-    hosts.lab.client("h1").value(
+    hosts.lab.client("h1").request_json(
         "POST",
         "load-balancers",
         body={

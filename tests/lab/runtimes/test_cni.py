@@ -51,7 +51,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def held_on(hosts: World) -> dict[str, list[str]]:
-    owned = hosts.lab.client("h1").value("GET", "ip")
+    owned = hosts.lab.client("h1").request_json("GET", "ip")
     assert isinstance(owned, dict)
     return {row["containerid"]: row["addrs"] for row in owned["owned"] if row["containerid"] != "weave:expose"}
 

@@ -102,6 +102,6 @@ def test_a_container_is_attached_by_its_id(shared: World, containerd: Containerd
         shared.until(lambda: shared.reaches("asks", address), bool, "nobody reaches it")
     assert containerd.weave(shared, "attach", stranger[:12]) == address, "by the beginning of its id"
     assert containerd.weave(shared, "detach", stranger) == address
-    held = shared.lab.client("h1").value("GET", "ip")
+    held = shared.lab.client("h1").request_json("GET", "ip")
     assert isinstance(held, dict)
     assert stranger not in {row["containerid"] for row in held["owned"]}

@@ -146,7 +146,7 @@ def test_a_container_gets_address_and_name_and_leaves_nothing(podman: Podman) ->
         )
         # the address is released after the veth is deleted
         hosts.until(
-            lambda: json.dumps(hosts.lab.client("h1").value("GET", "ip")),
+            lambda: json.dumps(hosts.lab.client("h1").request_json("GET", "ip")),
             lambda owned: f'"{address}/' not in owned,
             "address of a container that is gone",
         )

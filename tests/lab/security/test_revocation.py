@@ -83,7 +83,7 @@ def test_a_revoked_host_gets_no_connection_and_no_packet_through(net: World) -> 
             assert " 0% packet loss" in ping.communicate(timeout=60)[0]
         assert packets_from_c3(net, addresses) == [0, 0]
     assert_refused(net, RefusalReason.REVOKED_HERE)
-    assert net.lab.client("h2").value("GET", "invite") == []
+    assert net.lab.client("h2").request_json("GET", "invite") == []
     assert "IPs taken over from h3" in net.weave("h1", "rmpeer", "h3")
 
     password = net.weave("h2", "password").strip()

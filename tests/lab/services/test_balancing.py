@@ -174,7 +174,7 @@ def test_a_connection_to_a_removed_backend_ends_with_an_error(net: World, tmp_pa
                 bool,
                 "there is no connection",
             )
-            net.lab.client("h3").call("DELETE", "attachment", namespace(net.lab.name, "h3", "solo"))
+            net.lab.client("h3").request_or_raise("DELETE", "attachment", namespace(net.lab.name, "h3", "solo"))
             assert "ConnectionAbortedError" in client.communicate(timeout=20)[1]
     net.lab.remove("solo")
     net.weave("h2", "service", "rm", "solo")

@@ -109,7 +109,7 @@ def probe(net: World) -> Iterator[Probe]:
 
 
 def owner(net: World) -> str:
-    rules = net.lab.client("h1").value("GET", "egress")
+    rules = net.lab.client("h1").request_json("GET", "egress")
     assert isinstance(rules, list)
     return next((str(rule["Holder"]) for rule in rules if rule["Address"] == str(FIXED)), "")
 
@@ -126,7 +126,7 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
         net.until(lambda: (probe.sees("b1"), probe.sees("b2")), lambda seen: seen == (str(FIXED),) * 2, "do not leave")
         probe.sources()
         first = owner(net)
-        net.lab.client(first).call("DELETE", "expose")
+        net.lab.client(first).request_or_raise("DELETE", "expose")
         try:
             net.until(lambda: owner(net), lambda now: now not in ("", first), "no other host took the address")
             net.until(
@@ -135,7 +135,7 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
                 "do not leave by the other host",
             )
             [second] = {*HOSTS} - {first}
-            net.lab.client(second).call("DELETE", "expose")
+            net.lab.client(second).request_or_raise("DELETE", "expose")
             net.until(lambda: owner(net), lambda now: not now, "keeps the address")
             net.until(
                 lambda: (probe.sees("b1"), probe.sees("b2")),
@@ -144,7 +144,7 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
             )  # the report changes before the kernel does
         finally:
             for host in HOSTS:
-                net.lab.client(host).call("POST", "expose")
+                net.lab.client(host).request_or_raise("POST", "expose")
         assert probe.sources() == {str(FIXED)}, "no packet came from another address"
     finally:
         net.weave("h1", "egress", "rm", str(FIXED))

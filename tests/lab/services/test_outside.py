@@ -364,7 +364,7 @@ def test_clients_behind_a_forwarding_container_reach_a_service_ip(lan: Outside) 
 def update(lan: Outside, **message: object) -> None:
     """Send an update of the LoadBalancer services to all routers, as the Kubernetes agents do."""
     for host in HOSTS:
-        lan.net.lab.client(host).value("POST", "load-balancers", body=message)
+        lan.net.lab.client(host).request_json("POST", "load-balancers", body=message)
 
 
 def test_a_load_balancer_admits_only_its_source_ranges_and_keeps_the_address_of_pods(lan: Outside) -> None:

@@ -11,12 +11,12 @@ from weave.api.server.serve import serve
 
 
 async def main():
-    control = FakeControl(ready=False)
+    control = FakeControl(is_ready=False)
     async with trio.open_nursery() as nursery:
         await nursery.start(serve, control, Path(os.environ["WEAVE_SOCKET"]))
         print("password", os.environ.get("WEAVE_PASSWORD"), "arguments", sys.argv[1:], flush=True)
         await trio.sleep(0.2)
-        control.ready = True
+        control.is_ready = True
         await control.stopped.wait()
         nursery.cancel_scope.cancel()
 

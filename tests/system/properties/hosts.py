@@ -93,7 +93,7 @@ class Hosts(Lab):
 
     def wait_for_npc(self, host: str) -> None:
         probes.wait_for(
-            lambda: Client(self.npc_socket(host)).value("GET", "policy", "status"),
+            lambda: Client(self.npc_socket(host)).request_json("GET", "policy", "status"),
             lambda status: isinstance(status, dict) and status["ready"],
             f"weave-npc on {host} was not ready",
             DEADLINE_S,

@@ -70,7 +70,7 @@ def _clusterset_ips(running: Network) -> Mapping[str, str]:
     """Name the only addresses that are not static: the ClusterSet IPs of the services that east imports."""
     if running.configuration.east is not East.JOINED:
         return {}
-    report = running.hosts.client(EAST_HOST).value("GET", "imports")
+    report = running.hosts.client(EAST_HOST).request_json("GET", "imports")
     assert isinstance(report, dict)
     return {address: f"<{row['Name']}>" for row in report["Services"] for address in row["Addresses"]}
 

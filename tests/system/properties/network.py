@@ -159,7 +159,7 @@ class Network:
                 raise Violation("the network does not behave as configured", differences)
 
     def _call(self, host: str, method: str, *path: str, **arguments: object) -> None:
-        self.hosts.client(host).call(method, *path, body=arguments or None)
+        self.hosts.client(host).request_or_raise(method, *path, body=arguments or None)
 
     def _peers(self, host: str) -> frozenset[str]:
         try:

@@ -357,7 +357,7 @@ class FakeRevocations:
 class FakeControl:
     """Implements `weave.api.control.Control` and most of its components; records each call."""
 
-    ready: bool = True
+    is_ready: bool = True
     the_report: Report = field(default_factory=report)
     held: dict[str, list[IPInterface]] = field(default_factory=dict)
     attached: dict[str, ContainerAttachment] = field(default_factory=dict)
@@ -400,9 +400,9 @@ class FakeControl:
     def features(self):
         return feature_operations(self)
 
-    address_manager = ipam = containers = exposure = cni = name_registrar = service_names = diagnosis = bundles = (
-        vips
-    ) = components
+    address_manager = ipam = containers = exposure = cni = name_registrar = service_names = diagnosis = (
+        support_bundles
+    ) = vips = components
     mesh = components
 
     def report(self) -> Report:
@@ -421,7 +421,7 @@ class FakeControl:
             raise NotFound(f"{source} is nothing on this network")
         return a_trace(source, destination, "ok" if destination == "c2" else "broken")
 
-    async def policies(self, address: str) -> Sequence[object] | None:
+    async def policies_selecting(self, address: str) -> Sequence[object] | None:
         return [{"policy": "default/db", "direction": "ingress"}]
 
     async def check(
@@ -453,7 +453,7 @@ class FakeControl:
             [] if state == "ok" else [broken], hosts=["h1", "h2"], unresponsive=[], summary="2 hosts", paths=paths
         )
 
-    async def all_hosts(self) -> Mapping[str, Mapping[str, str]]:
+    async def collect_from_all_hosts(self) -> Mapping[str, Mapping[str, str]]:
         return {"h1": {"router.log": "all is well\n"}}
 
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:
@@ -461,7 +461,7 @@ class FakeControl:
             raise LocalError("'bad' is no host; write name or address, optionally :port")
         self.targets = [*([] if replace else self.targets), *targets]
 
-    async def forget(self, targets: Sequence[str]) -> None:
+    async def forget_targets(self, targets: Sequence[str]) -> None:
         self.targets = [target for target in self.targets if target not in targets]
         known = self.the_report["Router"]["Targets"]
         self.the_report["Router"]["Targets"] = [target for target in known if target not in targets]
@@ -471,14 +471,14 @@ class FakeControl:
             "a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"], id="5f2c9a01"
         )
 
-    async def takeover(self, peer: str) -> int:
+    async def take_over_ranges(self, peer: str) -> int:
         if peer == "crash":
             raise ZeroDivisionError("a secret")
         if peer not in ("h2", YOU):
             raise NotFound(f"no peer is called {peer}")
         return 42
 
-    async def hand_over(self) -> None:
+    async def hand_over_ranges(self) -> None:
         self.surrendered = True
 
     async def stop(self, *, wipe: bool) -> None:
@@ -527,7 +527,7 @@ class FakeControl:
         self.specs.append(spec)
         if str(spec.netns) == "/run/netns/broken":
             raise EnvironmentFailure("the kernel would not have it")
-        addresses = tuple([await self._fulfil(spec.container, request) for request in spec.requests])
+        addresses = tuple([await self._fulfil(spec.container, request) for request in spec.address_requests])
         self.attached[spec.container] = ContainerAttachment(
             spec.container,
             spec.interface,
@@ -548,7 +548,7 @@ class FakeControl:
     def attachments(self) -> Sequence[ContainerAttachment]:
         return [self.attached[key] for key in sorted(self.attached)]
 
-    async def answer(self, plugin: str, body: bytes) -> tuple[int, str]:
+    async def handle_request(self, plugin: str, body: bytes) -> tuple[int, str]:
         self.asked.append((plugin, body))
         return 3, '{"code": 100}'
 
@@ -563,10 +563,10 @@ class FakeControl:
     def is_synced(self) -> bool:
         return True
 
-    def cluster(self) -> LocalCluster | None:
+    def local_cluster(self) -> LocalCluster | None:
         return None
 
-    async def joined_generation(self, after: int | None) -> int:
+    async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
         if after == 3:
             await trio.sleep_forever()
         return 3
@@ -594,7 +594,7 @@ class FakeControl:
             case AnyInSubnet(subnet):
                 return await self.allocate(ident, subnet)
 
-    async def name_service(self) -> IPAddress:
+    async def ensure_dns_server_address(self) -> IPAddress:
         return ip_address("10.32.0.1")
 
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:

@@ -50,15 +50,15 @@ def test_client_exchanges_requests_with_the_server(path: Path) -> None:
     with router_in_thread(path, FakeControl()) as control:
         client = Client(path)
         assert client.report()["Router"]["NickName"] == "h1"
-        assert client.value("POST", "ip", "a", body={"timeout": 5}) == {"address": "10.32.0.1/12"}
-        assert client.value("DELETE", "ip", "a") is None
-        assert client.call("GET", "domain").text == "weave.local."
+        assert client.request_json("POST", "ip", "a", body={"timeout": 5}) == {"address": "10.32.0.1/12"}
+        assert client.request_json("DELETE", "ip", "a") is None
+        assert client.request_or_raise("GET", "domain").text == "weave.local."
         assert control.held == {"a": []}
 
 
 def test_refusal_carries_status_reason_and_sentence(path: Path) -> None:
     with router_in_thread(path, FakeControl()), pytest.raises(Refused, match="no peer is called x/y") as caught:
-        Client(path).call("DELETE", "peer", "x/y")
+        Client(path).request_or_raise("DELETE", "peer", "x/y")
     assert (caught.value.status, caught.value.reason) == (404, "not-found")
 
 
@@ -80,13 +80,13 @@ def test_large_report_arrives_whole(path: Path) -> None:
 )
 def test_bad_answer_is_one_sentence(path: Path, octets: bytes, words: str) -> None:
     with answering(path, octets) as client, pytest.raises(Unreachable, match=words):
-        client.call("GET", "status")
+        client.request_or_raise("GET", "status")
 
 
 def test_unrecognised_error_response_is_reported_verbatim(path: Path) -> None:
     octets = b"HTTP/1.1 502 X\r\nContent-Length: 9\r\n\r\nnot here\n"
     with answering(path, octets) as client, pytest.raises(Refused, match="answered 502: not here"):
-        client.call("GET", "status")
+        client.request_or_raise("GET", "status")
 
 
 def test_silent_server_is_given_up(path: Path) -> None:
@@ -94,7 +94,7 @@ def test_silent_server_is_given_up(path: Path) -> None:
         answering(path, b"HTTP/1.1 200 OK\r\n", hold=True) as client,
         pytest.raises(Unreachable, match=r"within 0\.2 s"),
     ):
-        client.call("GET", "status", timeout_s=0.2)
+        client.request_or_raise("GET", "status", timeout_s=0.2)
 
 
 def test_error_without_a_router_explains_how_to_start_one(path: Path) -> None:

@@ -72,7 +72,7 @@ async def test_an_executable_that_is_ended_has_its_request_cancelled(tmp_path: P
     path = tmp_path / "s"
 
     class Patient(FakeControl):
-        async def answer(self, plugin: str, body: bytes) -> tuple[int, str]:
+        async def handle_request(self, plugin: str, body: bytes) -> tuple[int, str]:
             await self.prime()
             return 0, ""
 

@@ -17,7 +17,7 @@ TYPES = {name: value for name, value in vars(codes).items() if isinstance(value,
 
 
 def templates(finding_type: FindingType) -> str:
-    return " ".join((finding_type.cause, finding_type.remedy, finding_type.command, finding_type.evidence))
+    return " ".join((finding_type.cause, finding_type.remedy, finding_type.fix_command, finding_type.evidence))
 
 
 @pytest.fixture(scope="module")
@@ -67,5 +67,5 @@ def test_older_routers_still_get_the_text_that_they_compare(finding_type: Findin
 def test_each_command_is_run_in_a_lab_or_has_a_reason_why_not() -> None:
     tested = {fault.code for fault in remedies.FAULTS} | remedies.TESTED_SEPARATELY
     listed = sorted([*tested, *remedies.NOT_RUNNABLE, *remedies.SHOW_ONLY])
-    assert listed == sorted(known.code for known in TYPES.values() if known.command)
+    assert listed == sorted(known.code for known in TYPES.values() if known.fix_command)
     assert {known.code for known in TYPES.values() if known.is_safe_to_fix} - tested == {"conntrack-full"}

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from tests.unit.api.fake import OPERATIONS
-from weave.api.server.openapi import build_document
+from weave.api.server.openapi import build_openapi_document
 from weave.api.server.operations import FieldType, Operation
 
-DOCUMENT: Any = json.loads(json.dumps(build_document(OPERATIONS)))
+DOCUMENT: Any = json.loads(json.dumps(build_openapi_document(OPERATIONS)))
 TYPES = {FieldType.TEXT: "string", FieldType.FLAG: "boolean", FieldType.NUMBER: "integer", FieldType.TEXTS: "array"}
 
 

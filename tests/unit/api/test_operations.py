@@ -211,7 +211,7 @@ def test_json_where_it_is_asked_for() -> None:
 
 @pytest.mark.parametrize("target", ["/status", "/status/peers"])
 def test_status_is_503_with_its_body_until_ready(target: str) -> None:
-    response = ask("GET", target, control=FakeControl(ready=False))
+    response = ask("GET", target, control=FakeControl(is_ready=False))
     assert response.status == 503
     assert "h1" in response.text
 
@@ -283,7 +283,7 @@ async def test_a_watcher_gets_the_endpoints_of_other_clusters_only_on_request(
     query: str, waited_s: int, is_listed: bool, autojump_clock: object
 ) -> None:
     class Named(FakeControl):
-        def cluster(self) -> Any:
+        def local_cluster(self) -> Any:
             return {"name": "west", "ranges": [], "network_ranges": []}
 
     began = trio.current_time()

@@ -143,5 +143,5 @@ def test_a_new_site_asks_again_if_another_site_has_just_taken_its_range(monkeypa
 
     monkeypatch.setattr(joining, "fetch_hello", lambda *_: SimpleNamespace(features={"free_ranges": next(offers)}))
     monkeypatch.setattr(joining, "fetch_settings", fetch)
-    request, _ = clusters.redeem(clusters.join_request(["hub"], "east", None, None), TOKEN, lambda *_: None)
+    request, _ = clusters.redeem_invitation(clusters.join_request(["hub"], "east", None, None), TOKEN, lambda *_: None)
     assert str(request.cluster) == "east 10.49.0.0/16"

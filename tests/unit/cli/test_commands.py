@@ -243,7 +243,7 @@ def test_socket_option_wins_over_the_environment(
 
 
 def test_status_of_a_router_that_is_not_ready_is_shown_with_status_1(router: FakeControl, run: Run) -> None:
-    router.ready = False
+    router.is_ready = False
     result = run("status", "targets")
     assert (result.exit_code, result.stdout) == (1, GOLDEN["targets"])
     assert "not ready yet" in result.stderr

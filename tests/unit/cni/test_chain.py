@@ -82,7 +82,7 @@ def test_an_extra_interface_survives_its_description() -> None:
     again = read_secondary_interface(decode_config(json.dumps(extra.to_json).encode()))
     assert again == extra
     assert again.to_json == extra.to_json
-    assert not again.chain.allows_check
+    assert not again.plugin_chain.allows_check
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from weave.config.settings import parse_settings, strip_password_argument
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import Consensus, Observer, Seed
+from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode, SeedMode
 from weave.mesh.limits import MAX_ADDRESSES
 
 MANY_SUBNETS = ["--trusted-subnets", ",".join(f"10.{number}.0.0/16" for number in range(MAX_ADDRESSES + 1))]
@@ -28,14 +28,14 @@ def test_defaults_are_those_of_weave():
 @pytest.mark.parametrize(
     ("words", "mode"),
     [
-        ([], Consensus(1)),
-        (["a", "b"], Consensus(3)),
-        (["a", "a"], Consensus(2)),
-        (["--ipalloc-init=consensus=5"], Consensus(5)),
-        (["--ipalloc-init=observer"], Observer()),
+        ([], ConsensusMode(1)),
+        (["a", "b"], ConsensusMode(3)),
+        (["a", "a"], ConsensusMode(2)),
+        (["--ipalloc-init=consensus=5"], ConsensusMode(5)),
+        (["--ipalloc-init=observer"], ObserverMode()),
         (
             ["--ipalloc-init", "seed=02:00:00:00:00:02,02:00:00:00:00:01"],
-            Seed(("02:00:00:00:00:01", "02:00:00:00:00:02")),
+            SeedMode(("02:00:00:00:00:01", "02:00:00:00:00:02")),
         ),
     ],
 )

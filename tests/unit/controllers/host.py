@@ -30,7 +30,7 @@ from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
-from weave.ipam import Allocators, IpamService, Seed
+from weave.ipam import Allocators, IpamService, SeedMode
 from weave.names import PeerName
 from weave.net import Attachment, AttachRequest, BridgeState, ContainerLinkState, Endpoint
 
@@ -265,7 +265,7 @@ async def fake_router(
         me=ME,
         range_=RANGE,
         default_subnet=None,
-        init=Seed((ME,)),
+        init=SeedMode((ME,)),
         store=store,
         publish=lambda _key, _value: None,
         send=lambda _peer, _payload: None,

@@ -41,7 +41,7 @@ def view() -> ContainerDnsView:
 
 def ask(view: ContainerDnsView, name: str, *networks: str, qtype: str = "A") -> dns.message.Message | None:
     query = make_query(name, qtype)
-    reply = view.reply(query.to_wire(), networks)
+    reply = view.answer_query(query.to_wire(), networks)
     return None if reply is None else read(reply, query)
 
 
@@ -91,7 +91,7 @@ def test_docker_answers_for_all_other_names(view: ContainerDnsView, name: str, n
     ids=["empty", "zeros", "ones", "cut short"],
 )  # the query has another number each time
 def test_what_is_no_query_is_left_to_docker(view: ContainerDnsView, junk: bytes) -> None:
-    assert view.reply(junk, [""]) is None
+    assert view.answer_query(junk, [""]) is None
 
 
 def test_an_unregistered_name_in_the_weave_domain_is_nxdomain(view: ContainerDnsView) -> None:

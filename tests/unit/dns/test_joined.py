@@ -96,7 +96,7 @@ def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
     def rcodes() -> set[str]:
         replies = (
             responder.handle_datagram(query.to_wire(), "127.0.0.1"),
-            ContainerDnsView(record_store).reply(query.to_wire(), [COMMON]),
+            ContainerDnsView(record_store).answer_query(query.to_wire(), [COMMON]),
         )
         return {rcode(read(reply, query)) for reply in replies}
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from tests.sim.world import InvariantBroken, World
 from tests.unit.ipam.cluster import Cluster, Faults, Host, Snapshot
 from weave.addresses import IPInterface
-from weave.ipam.bootstrap.modes import Consensus, InitMode, Observer
+from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode
 
 SETTLE_S = 40.0
 """Heals, rests and rounds of asking are over after this."""
@@ -264,7 +264,7 @@ def live(seed: int, *, hosts: int = 5, steps: int = 40, lateness: int = 1) -> Wo
         sync=rng.choice((0.004, 0.5)),
     )
     electors = hosts - lateness
-    inits: list[InitMode] = [*[Consensus(electors)] * electors, *[Observer()] * lateness]
+    inits: list[InitMode] = [*[ConsensusMode(electors)] * electors, *[ObserverMode()] * lateness]
     Chaos(world, inits, faults).run(steps)
     return world
 

@@ -23,7 +23,7 @@ from weave.addresses import IPNetwork
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import InitMode
 from weave.ipam.core import IpamCore
-from weave.ipam.effects import Answer, Effect, Outcome, Persist, Publish, SendTo
+from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestCompleted, SendTo
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.intervals import IntervalSet
 from weave.ipam.ring import RingSegment
@@ -311,7 +311,7 @@ class Cluster:
                     self._spread(host, [(host.name, key, host.counter, value)])
             case SendTo(name, payload):
                 self._send(host.name, name, self._deliver, payload)
-            case Answer(request, outcome):
+            case RequestCompleted(request, outcome):
                 self.outcomes[request] = outcome
                 act = host.wanted.pop(request, None)
                 self.world.note("answer", host.name, request, outcome)

@@ -6,7 +6,7 @@ from tests.sim.world import World
 from tests.unit.ipam.cluster import RANGE, Cluster, Faults, peer
 from weave.addresses import IPNetwork
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import InitMode, Seed
+from weave.ipam.bootstrap.modes import InitMode, SeedMode
 from weave.ipam.core import IpamCore
 
 
@@ -21,7 +21,7 @@ def cluster_of(*inits: InitMode, network: IPNetwork = RANGE, faults: Faults | No
 def seeded(count: int, extra: Sequence[InitMode] = (), network: IPNetwork = RANGE) -> Cluster:
     """Start hosts among the first `count` of which the range is divided from the start."""
     names = tuple(peer(number) for number in range(1, count + 1))
-    return cluster_of(*[Seed(names)] * count, *extra, network=network)
+    return cluster_of(*[SeedMode(names)] * count, *extra, network=network)
 
 
 def wait(cluster: Cluster, seconds: float) -> None:

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from store import MemoryStore
 from tests.unit.ipam.cluster import peer
 from weave.errors import LocalError
-from weave.ipam import AddressNotHeld, Allocators, IpamService, Seed
+from weave.ipam import AddressNotHeld, Allocators, IpamService, SeedMode
 
 V4, V6 = ip_network("10.32.0.0/24"), ip_network("fd00:32::/64")
 NARROW = ip_network("fd00:32::100/120")
@@ -27,7 +27,7 @@ async def both(*ranges: object) -> AsyncIterator[Allocators]:
                 me=peer(1),
                 range_=range_,
                 default_subnet=None,
-                init=Seed((peer(1),)),
+                init=SeedMode((peer(1),)),
                 store=store,
                 publish=lambda key, value: None,
                 send=lambda name, payload: None,

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.addresses import IPNetwork
-from weave.ipam.blocks import AllocationRange, Block, blocks_between, is_aligned, largest_block
+from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between, is_aligned, largest_block
 
 BOUNDS = st.tuples(st.integers(0, 300), st.integers(0, 300)).map(lambda pair: (min(pair), max(pair)))
 
@@ -37,7 +37,7 @@ def test_blocks_between_cover_exactly_and_cannot_be_joined(bounds: tuple[int, in
 def test_largest_block_is_largest_then_highest(bounds: tuple[int, int], most: int) -> None:
     start, end = bounds
     all_blocks = [
-        Block(first, 1 << power)
+        AddressBlock(first, 1 << power)
         for power in range(9)
         for first in range(0, 300, 1 << power)
         if first >= start and first + (1 << power) <= end and 1 << power <= most

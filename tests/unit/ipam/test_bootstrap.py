@@ -5,18 +5,18 @@ import pytest
 from tests.sim.world import World
 from tests.unit.ipam.cluster import Cluster, Faults, peer
 from tests.unit.ipam.scenes import allocated, answer, cluster_of, core_of, owners, seeded, status, wait
-from weave.ipam.bootstrap.modes import Consensus, Observer, RejoinMode, Seed
+from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode, RejoinMode, SeedMode
 from weave.ipam.limits import SEED_HOLDOFF_S
 
 
 def test_no_election_starts_before_the_first_request() -> None:
-    cluster = cluster_of(*[Consensus(3)] * 3)
+    cluster = cluster_of(*[ConsensusMode(3)] * 3)
     assert [status(cluster, number) for number in (1, 2, 3)] == ["idle"] * 3
 
 
 @pytest.mark.parametrize("requester", [1, 2, 3])
 def test_first_request_makes_the_ring_and_gets_an_address(requester: int) -> None:
-    cluster = cluster_of(*[Consensus(3)] * 3)
+    cluster = cluster_of(*[ConsensusMode(3)] * 3)
     expected = {1: "10.32.0.1/24", 2: "10.32.0.64/24", 3: "10.32.0.128/24"}
     assert allocated(cluster, requester, "c", within=0.5) == expected[requester]
     wait(cluster, 1)
@@ -24,7 +24,7 @@ def test_first_request_makes_the_ring_and_gets_an_address(requester: int) -> Non
 
 
 def test_waiting_for_quorum_is_visible_and_ends_when_others_come() -> None:
-    cluster = cluster_of(*[Consensus(3)] * 3)
+    cluster = cluster_of(*[ConsensusMode(3)] * 3)
     cluster.split([1])
     wait(cluster, 1)
     request = cluster.allocate(1, "c")
@@ -35,7 +35,7 @@ def test_waiting_for_quorum_is_visible_and_ends_when_others_come() -> None:
 
 
 def test_quorum_goes_ahead_without_the_others() -> None:
-    cluster = cluster_of(*[Consensus(3)] * 3)
+    cluster = cluster_of(*[ConsensusMode(3)] * 3)
     cluster.split([1, 2])
     wait(cluster, 1)
     assert allocated(cluster, 2, "c") == "10.32.0.128/24"
@@ -47,7 +47,7 @@ def test_quorum_goes_ahead_without_the_others() -> None:
 
 
 def test_election_survives_loss() -> None:
-    cluster = cluster_of(*[Consensus(5)] * 5, faults=Faults(loss=0.4, delay=0.5))
+    cluster = cluster_of(*[ConsensusMode(5)] * 5, faults=Faults(loss=0.4, delay=0.5))
     requests = [cluster.allocate(number, f"c{number}") for number in range(1, 6)]
     wait(cluster, 60)
     assert len({answer(cluster, request) for request in requests} - {""}) == 5
@@ -59,7 +59,7 @@ def test_seed_needs_no_election() -> None:
 
 
 def test_observer_triggers_an_election_but_gets_no_share() -> None:
-    cluster = cluster_of(Consensus(2), Consensus(2), Observer())
+    cluster = cluster_of(ConsensusMode(2), ConsensusMode(2), ObserverMode())
     assert core_of(cluster, 3).bootstrap.paxos.voters() == [peer(1), peer(2)]
     assert allocated(cluster, 3, "c") != ""
     wait(cluster, 1)
@@ -67,20 +67,20 @@ def test_observer_triggers_an_election_but_gets_no_share() -> None:
 
 
 def test_standalone_observer_stays_priming() -> None:
-    cluster = cluster_of(Observer())
+    cluster = cluster_of(ObserverMode())
     cluster.prime(1)
     wait(cluster, 10)
     assert status(cluster, 1) == "priming"
 
 
 def test_prime_is_answered_once_the_ring_is_there() -> None:
-    cluster = cluster_of(*[Consensus(2)] * 2)
+    cluster = cluster_of(*[ConsensusMode(2)] * 2)
     assert answer(cluster, cluster.prime(1)) == "None"
     assert status(cluster, 1) == "ready"
 
 
 def test_standalone_elector_waits_for_the_sync_before_electing_itself() -> None:
-    cluster = cluster_of(Consensus(1))
+    cluster = cluster_of(ConsensusMode(1))
     request = cluster.allocate(1, "c")
     wait(cluster, 1)
     assert request not in cluster.outcomes
@@ -89,7 +89,7 @@ def test_standalone_elector_waits_for_the_sync_before_electing_itself() -> None:
 
 
 def test_newcomer_with_a_wrong_count_joins_the_ring_that_is_there() -> None:
-    cluster = cluster_of(Consensus(2), Consensus(2), Consensus(1))
+    cluster = cluster_of(ConsensusMode(2), ConsensusMode(2), ConsensusMode(1))
     cluster.split([1, 2], [3])
     wait(cluster, 1)
     allocated(cluster, 1, "c")
@@ -102,7 +102,7 @@ def test_newcomer_with_a_wrong_count_joins_the_ring_that_is_there() -> None:
 
 
 def test_crash_during_an_election_breaks_no_promise() -> None:
-    cluster = cluster_of(*[Consensus(3)] * 3)
+    cluster = cluster_of(*[ConsensusMode(3)] * 3)
     cluster.allocate(1, "c")
     for _ in range(10):
         cluster.crash(2)
@@ -130,8 +130,8 @@ def test_ipv6_is_divided_like_ipv4() -> None:
 
 
 def test_smaller_of_two_rings_stops_allocating_and_reports_a_conflict() -> None:
-    two = Seed((peer(1), peer(2)))
-    cluster = cluster_of(two, two, Seed((peer(3),)))
+    two = SeedMode((peer(1), peer(2)))
+    cluster = cluster_of(two, two, SeedMode((peer(3),)))
     assert status(cluster, 1) == "ready"
     assert status(cluster, 3).startswith("conflict: 02:00:00:00:00:")
     assert "weave reset" in status(cluster, 3)
@@ -141,8 +141,8 @@ def test_smaller_of_two_rings_stops_allocating_and_reports_a_conflict() -> None:
 
 
 def test_superseded_ring_keeps_its_addresses_and_resumes_when_the_conflict_ends() -> None:
-    two = Seed((peer(1), peer(2)))
-    cluster = cluster_of(two, two, Seed((peer(3),)))
+    two = SeedMode((peer(1), peer(2)))
+    cluster = cluster_of(two, two, SeedMode((peer(3),)))
     cluster.split([1, 2], [3])
     wait(cluster, 1)
     assert allocated(cluster, 3, "old") == "10.32.0.1/24"
@@ -157,7 +157,7 @@ def test_superseded_ring_keeps_its_addresses_and_resumes_when_the_conflict_ends(
 
 
 def test_rings_never_mix() -> None:
-    cluster = cluster_of(Seed((peer(1),)), Seed((peer(2),)))
+    cluster = cluster_of(SeedMode((peer(1),)), SeedMode((peer(2),)))
     wait(cluster, 3)
     losers = [number for number in (1, 2) if status(cluster, number).startswith("conflict")]
     assert len(losers) == 1
@@ -165,22 +165,22 @@ def test_rings_never_mix() -> None:
 
 
 def test_a_stray_member_of_a_larger_ring_does_not_stop_a_network() -> None:
-    grown = Seed((peer(1),))
-    cluster = cluster_of(grown, grown, Seed((peer(3), peer(4), peer(5))))
+    grown = SeedMode((peer(1),))
+    cluster = cluster_of(grown, grown, SeedMode((peer(3), peer(4), peer(5))))
     wait(cluster, SEED_HOLDOFF_S + 1)
     assert [status(cluster, number).partition(":")[0] for number in (1, 2, 3)] == ["ready", "ready", "conflict"]
 
 
 @pytest.mark.parametrize(("joining", "inviting"), [(1, 2), (2, 1)])
 def test_of_two_single_hosts_the_host_that_joins_stops_allocating(joining: int, inviting: int) -> None:
-    cluster = cluster_of(Seed((peer(1),)), Seed((peer(2),)))
+    cluster = cluster_of(SeedMode((peer(1),)), SeedMode((peer(2),)))
     cluster.set_targets(joining, inviting)
     wait(cluster, 3)
     assert (status(cluster, inviting), status(cluster, joining).partition(":")[0]) == ("ready", "conflict")
 
 
 def test_host_that_lost_its_state_creates_no_ring_and_joins_the_earlier_one() -> None:
-    cluster = Cluster(World(1), [RejoinMode("the bridge weave"), Seed((peer(2),))])
+    cluster = Cluster(World(1), [RejoinMode("the bridge weave"), SeedMode((peer(2),))])
     cluster.start(1)
     request = cluster.allocate(1, "c")
     wait(cluster, 120)
@@ -193,7 +193,7 @@ def test_host_that_lost_its_state_creates_no_ring_and_joins_the_earlier_one() ->
 
 @pytest.mark.parametrize(("reborn", "intact"), [(1, 2), (2, 1)])
 def test_ring_of_a_host_that_lost_its_state_yields_to_the_intact_ring(reborn: int, intact: int) -> None:
-    inits = {reborn: Seed((peer(reborn),)), intact: Seed((peer(9),))}
+    inits = {reborn: SeedMode((peer(reborn),)), intact: SeedMode((peer(9),))}
     cluster = cluster_of(inits[1], inits[2])
     cluster.set_targets(intact, reborn)
     wait(cluster, SEED_HOLDOFF_S + 3)
@@ -203,8 +203,8 @@ def test_ring_of_a_host_that_lost_its_state_yields_to_the_intact_ring(reborn: in
 
 
 def test_outnumbered_intact_ring_is_not_advised_to_reset() -> None:
-    reborn = Seed((peer(1),))
-    cluster = cluster_of(reborn, reborn, Seed((peer(3), peer(9))))
+    reborn = SeedMode((peer(1),))
+    cluster = cluster_of(reborn, reborn, SeedMode((peer(3), peer(9))))
     wait(cluster, SEED_HOLDOFF_S + 3)
     for number in (1, 3):
         assert "if a host has lost its state file" in core_of(cluster, number).view().conflicts[0]

@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from tests.sim.world import World
 from tests.unit.ipam.chaos import Chaos
 from tests.unit.ipam.cluster import Faults
-from weave.ipam.bootstrap.modes import Consensus, InitMode, Observer
+from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode
 
 HOSTS = 4
 
@@ -21,7 +21,7 @@ class ClusterMachine(RuleBasedStateMachine):
         sync=st.sampled_from((0.004, 0.3)),
     )
     def build(self, seed: int, loss: float, delay: float, sync: float) -> None:
-        inits: list[InitMode] = [*[Consensus(HOSTS - 1)] * (HOSTS - 1), Observer()]
+        inits: list[InitMode] = [*[ConsensusMode(HOSTS - 1)] * (HOSTS - 1), ObserverMode()]
         self.chaos = Chaos(World(seed), inits, Faults(loss=loss, delay=delay, repeat=0.2, sync=sync))
         self.chaos.cluster.start()
 

@@ -11,7 +11,7 @@ from tests.unit.ipam.cluster import peer
 from weave import wire
 from weave.addresses import IPNetwork
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.encoding import codec, entries, messages
@@ -35,7 +35,7 @@ RING = b"ringring"
 
 
 def a_range(address_range: AllocationRange, size: int = 16, version: int = 3) -> Range:
-    return Range(Block(address_range.start + 4 * size, size), peer(2), version, peer(1))
+    return Range(AddressBlock(address_range.start + 4 * size, size), peer(2), version, peer(1))
 
 
 # --- gossip ---------------------------------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ def all_messages(address_range: AllocationRange) -> list[Message]:
     used = ((address_range.start, address_range.start + 3), (address_range.end - 1, address_range.end))
     return [
         RequestSpace(7, address_range.start + 1, address_range.end),
-        RequestSpace(7, address_range.start, address_range.start + 2, is_in_use=True),
+        RequestSpace(7, address_range.start, address_range.start + 2, is_used_by_sender=True),
         GrantSpace(8, ranges),
         DenySpace(9, SpaceDenialReason.IN_USE, "c1", ranges),
         RingViewRequest(10, peer(5)),

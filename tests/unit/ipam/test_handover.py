@@ -7,7 +7,7 @@ import pytest
 from tests.sim.world import InvariantBroken
 from tests.unit.ipam.cluster import Cluster, peer
 from tests.unit.ipam.scenes import allocated, answer, claimed, core_of, owners, seeded, status, wait
-from weave.ipam.bootstrap.modes import Observer
+from weave.ipam.bootstrap.modes import ObserverMode
 from weave.ipam.space import AddressPool
 
 
@@ -115,7 +115,7 @@ def test_takeover_of_an_unknown_peer_takes_nothing() -> None:
 
 def test_takeover_first_syncs_the_grants_of_the_dead_peer() -> None:
     """Host 3 has space of host 1, and host 2 has not received that change."""
-    cluster = seeded(2, [Observer()])
+    cluster = seeded(2, [ObserverMode()])
     cluster.split([1, 3], [2])
     wait(cluster, 1)
     allocated(cluster, 3, "c")
@@ -243,7 +243,7 @@ def test_restarted_peer_continues_after_the_sync_timeout() -> None:
 
 
 def test_stale_state_file_does_not_allocate_transferred_space() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     old = cluster.snapshot(1)
     allocated(cluster, 2, "remote")
     wait(cluster, 3)
@@ -258,7 +258,7 @@ def test_stale_state_file_does_not_allocate_transferred_space() -> None:
 
 def test_stale_state_file_of_a_passive_host_does_not_allocate_transferred_space() -> None:
     """The host has no configured peers, but other peers own a part of its ring."""
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     allocated(cluster, 2, "first")
     wait(cluster, 3)
     old = cluster.snapshot(1)
@@ -282,7 +282,7 @@ def test_a_host_that_never_had_peers_does_not_wait_for_any() -> None:
 
 
 def test_stale_allocations_in_transferred_space_show_a_conflict() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     claimed(cluster, 1, "old", "10.32.0.140/24")
     old = cluster.snapshot(1)
     answer(cluster, cluster.release(1, "old"))
@@ -302,7 +302,7 @@ def test_stale_allocations_in_transferred_space_show_a_conflict() -> None:
 
 def test_entries_are_as_many_as_ranges_owned() -> None:
     """The previous owner of a range withdraws its record once the new owner publishes it."""
-    cluster = seeded(2, [Observer(), Observer()])
+    cluster = seeded(2, [ObserverMode(), ObserverMode()])
     for number in range(8):
         allocated(cluster, 1 + number % 4, f"c{number}")
         claimed(cluster, 1 + number % 4, f"k{number}", f"10.32.0.{20 * number + 9}/24")

@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 from tests.unit.ipam.cluster import Cluster, peer
 from tests.unit.ipam.scenes import allocated, answer, claimed, core_of, owners, seeded, wait
 from weave.ipam import limits
-from weave.ipam.bootstrap.modes import Observer
+from weave.ipam.bootstrap.modes import ObserverMode
 
 SUBNET = ip_network("10.32.0.128/29")
 """Eight addresses at the beginning of what host 2 owns."""
@@ -38,7 +38,7 @@ def test_works_with_a_range_of_ipv6() -> None:
 
 
 def test_announced_address_is_not_given_to_another_peer_either() -> None:
-    cluster = seeded(2, [Observer()])
+    cluster = seeded(2, [ObserverMode()])
     for last in range(129, 134):
         announce(cluster, 2, f"10.32.0.{last}", 1)
     assert allocated(cluster, 3, "c", SUBNET) == "10.32.0.134/29"

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.ipam.cluster import peer
 from tests.unit.ipam.scenes import allocated, answer, claimed, core_of, owners, seeded, status, wait
-from weave.ipam.bootstrap.modes import Observer
+from weave.ipam.bootstrap.modes import ObserverMode
 from weave.ipam.errors import AddressNotHeld, AddressTaken, Released
 
 SMALL = ip_network("10.32.0.64/29")
@@ -82,7 +82,7 @@ def test_address_on_hold_is_better_than_none() -> None:
 
 
 def test_cancelled_request_takes_nothing() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     cluster.split([1], [2])
     wait(cluster, 1)
     request = cluster.allocate(2, "c")
@@ -126,19 +126,19 @@ def test_release_of_what_is_not_held_is_refused_but_of_all_is_not() -> None:
 
 
 def test_donor_gives_half_and_keeps_the_rest() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     assert allocated(cluster, 2, "c") == "10.32.0.128/24"
     wait(cluster, 1)
     assert owners(cluster, 1) == owners(cluster, 2) == "1" * 16 + "2" * 8 + "1" * 8
 
 
 def test_space_is_granted_in_the_requested_subnet() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     assert allocated(cluster, 2, "c", SMALL) == "10.32.0.68/29"
 
 
 def test_every_address_of_a_subnet_can_be_had_from_anywhere() -> None:
-    cluster = seeded(4, [Observer()])
+    cluster = seeded(4, [ObserverMode()])
     addresses = {allocated(cluster, 1 + number % 5, f"c{number}", SMALL, within=30) for number in range(6)}
     assert addresses == {f"10.32.0.{last}/29" for last in range(65, 71)}
 
@@ -155,7 +155,7 @@ def test_exhausted_cluster_waits_and_goes_on_when_another_host_frees_something()
 
 
 def test_status_reports_unreachable_owners() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     cluster.split([1], [2])
     wait(cluster, 1)
     cluster.allocate(2, "c")

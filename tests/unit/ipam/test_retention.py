@@ -5,7 +5,7 @@ from ipaddress import ip_network
 import pytest
 
 from tests.unit.ipam.cluster import peer
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
@@ -17,7 +17,7 @@ from weave.names import PeerName
 NETWORK = ip_network("10.32.0.0/24")
 KEYS = GossipKeyCodec(AllocationRange(NETWORK))
 INITIAL = InitialAllocation.divide_among(NETWORK, [peer(1), peer(2)])
-SHARE_OF_2 = Block(int(NETWORK.network_address) + 128, 128)
+SHARE_OF_2 = AddressBlock(int(NETWORK.network_address) + 128, 128)
 Entry = tuple[PeerName, bytes, bytes]
 
 

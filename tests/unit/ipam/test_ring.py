@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.ipam.cluster import RANGE, peer
-from weave.ipam.blocks import AllocationRange, Block, blocks_between
+from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
 from weave.ipam.ring import Range, Ring
@@ -24,7 +24,7 @@ def make_ring() -> Ring:
 
 
 def written(start: int, size: int, owner: int, version: int = 1, writer: int = 1) -> Range:
-    return Range(Block(BASE + start, size), peer(owner), version, peer(writer))
+    return Range(AddressBlock(BASE + start, size), peer(owner), version, peer(writer))
 
 
 def owners(ring: Ring) -> str:
@@ -111,7 +111,7 @@ def test_takeover_stays_known_of_what_is_passed_on_whole_or_in_parts() -> None:
     for range_ in ring.transfer_all(ring.segments_of(peer(4)), peer(1), peer(1), TAKEOVER_BUMP):
         ring.merge(range_)
     (taken,) = (segment for segment in ring.segments_of(peer(1)) if segment.takeover_count)
-    ring.merge(ring.transfer(taken, Block(taken.start, 16), peer(2), peer(1)))
+    ring.merge(ring.transfer(taken, AddressBlock(taken.start, 16), peer(2), peer(1)))
     assert {segment.takeover_count for segment in ring.segments_of(peer(2))} == {0, 1}
     for range_ in ring.transfer_all(ring.segments_of(peer(1)), peer(3), peer(1)):
         ring.merge(range_)

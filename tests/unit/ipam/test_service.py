@@ -14,7 +14,7 @@ from store import MemoryStore
 from store.changes import Change
 from tests.unit.ipam.cluster import peer
 from weave.errors import DiskFull, EnvironmentFailure, LocalError
-from weave.ipam import AddressNotHeld, AddressTaken, InitMode, IpamService, Seed
+from weave.ipam import AddressNotHeld, AddressTaken, InitMode, IpamService, SeedMode
 from weave.ipam.service import FULL_RETRY_S
 from weave.names import PeerName
 
@@ -53,7 +53,7 @@ async def running(init: InitMode | None = None, store: CountingStore | None = No
         me=peer(1),
         range_=RANGE,
         default_subnet=None,
-        init=init or Seed((peer(1),)),
+        init=init or SeedMode((peer(1),)),
         store=store,
         publish=publish,
         send=lambda name, payload: rig.sent.append((name, payload)),
@@ -137,7 +137,7 @@ async def test_many_requests_share_a_commit(autojump_clock: MockClock) -> None:
 
 
 async def test_cancelled_request_is_forgotten(autojump_clock: MockClock) -> None:
-    async with running(Seed((peer(2),))) as rig:
+    async with running(SeedMode((peer(2),))) as rig:
         with trio.move_on_after(3):
             await rig.service.allocate("c")
         assert rig.service.view().pending_allocates == ()
@@ -161,7 +161,7 @@ async def test_allocation_survives_a_cancelled_caller(autojump_clock: MockClock)
 
 
 async def test_abandoned_pending_request_is_dropped(autojump_clock: MockClock) -> None:
-    async with running(Seed((peer(2),))) as rig:
+    async with running(SeedMode((peer(2),))) as rig:
         reserved = rig.service.reserve("c")
         assert rig.service.view().pending_allocates != ()
         reserved.abandon()
@@ -210,7 +210,7 @@ async def test_events_before_the_start_are_kept(autojump_clock: MockClock) -> No
         me=peer(1),
         range_=RANGE,
         default_subnet=None,
-        init=Seed((peer(1), peer(2))),
+        init=SeedMode((peer(1), peer(2))),
         store=store,
         publish=lambda _key, _value: None,
         send=lambda _peer, _payload: None,
@@ -226,7 +226,7 @@ async def test_events_before_the_start_are_kept(autojump_clock: MockClock) -> No
 
 async def test_timers_advance_the_core(autojump_clock: MockClock) -> None:
     """A search asks again and again while nothing else happens."""
-    async with running(Seed((peer(2),))) as rig:
+    async with running(SeedMode((peer(2),))) as rig:
         rig.service.peers_changed(frozenset({peer(2)}), {})
         with trio.move_on_after(20):
             await rig.service.allocate("c")
@@ -241,7 +241,7 @@ async def test_state_of_another_range_ends_the_start(autojump_clock: MockClock) 
         me=peer(1),
         range_=ip_network("10.40.0.0/16"),
         default_subnet=None,
-        init=Seed((peer(1),)),
+        init=SeedMode((peer(1),)),
         store=store,
         publish=lambda _key, _value: None,
         send=lambda _peer, _payload: None,

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from tests.unit.ipam.cluster import RANGE, peer
-from weave.ipam.blocks import AllocationRange, Block, blocks_between
+from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.ring import Range, RingSegment
 from weave.ipam.space import AddressPool, Allocation
 from weave.names import PeerName
@@ -87,7 +87,7 @@ class SpaceMachine(RuleBasedStateMachine):
     def reserve(self, address: int) -> None:
         if address not in self.used:
             self.reserved.add(address)
-            self.space.reserve(address, peer(2))
+            self.space.reserve_for_peer(address, peer(2))
 
     @rule(address=ADDRESSES)
     def end_reservation(self, address: int) -> None:
@@ -159,7 +159,7 @@ def test_grant_is_the_largest_then_highest_block_of_half() -> None:
     space.allocate(BASE, Allocation("a", 24))
     grant = space.largest_grantable_block(mine, BASE, BASE + 256)
     assert grant is not None
-    assert grant[1] == Block(BASE + 12, 4)
+    assert grant[1] == AddressBlock(BASE + 12, 4)
 
 
 def test_grant_lies_where_it_is_needed() -> None:
@@ -167,7 +167,7 @@ def test_grant_lies_where_it_is_needed() -> None:
     space.set_owned_segments(mine)
     grant = space.largest_grantable_block(mine, BASE + 3, BASE + 4)
     assert grant is not None
-    assert grant[1] == Block(BASE + 3, 1)
+    assert grant[1] == AddressBlock(BASE + 3, 1)
 
 
 def test_freed_address_is_held_before_it_is_free_again() -> None:
@@ -187,7 +187,7 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
     writer: PeerName, *, from_top: bool, order: list[int]
 ) -> None:
     space = AddressPool()
-    taken = Range(Block(BASE, 4), peer(1), 101, writer)
+    taken = Range(AddressBlock(BASE, 4), peer(1), 101, writer)
     space.set_owned_segments([RingSegment(BASE, BASE + 4, taken, takeover_count=1), *segments([(BASE + 4, BASE + 6)])])
     given = []
     for choose in (space.next_free, space.fallback_address):
@@ -200,7 +200,7 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
 def test_second_takeover_reverses_the_allocation_direction_again() -> None:
     space = AddressPool()
     space.set_owned_segments(
-        [RingSegment(BASE, BASE + 4, Range(Block(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)]
+        [RingSegment(BASE, BASE + 4, Range(AddressBlock(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)]
     )
     assert space.next_free(BASE, BASE + SIZE) is None
     assert space.fallback_address(BASE, BASE + SIZE) == BASE
@@ -216,7 +216,7 @@ def test_skipped_addresses_are_never_allocated() -> None:
     assert space.next_free(BASE, BASE + SIZE, skip) == BASE + 2
     assert space.next_free(BASE, BASE + SIZE, skip, from_top=True) == BASE + 3
     for address in range(BASE, BASE + 6):
-        space.reserve(address, peer(2))
+        space.reserve_for_peer(address, peer(2))
     assert space.fallback_address(BASE, BASE + SIZE, skip) == BASE + 2
 
 
@@ -230,4 +230,4 @@ def test_space_in_a_copied_state_file_is_a_last_resort_but_not_what_was_added_si
     assert space.next_free(BASE, BASE + SIZE) == BASE + 8
     granted = space.largest_grantable_block(segments([(BASE, BASE + 16)]), BASE, BASE + SIZE)
     assert granted is not None
-    assert granted[1] == Block(BASE + 8, 8)
+    assert granted[1] == AddressBlock(BASE + 8, 8)

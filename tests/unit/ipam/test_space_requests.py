@@ -6,7 +6,7 @@ from random import Random
 from tests.unit.ipam.cluster import peer
 from tests.unit.ipam.scenes import core_of, seeded, wait
 from tests.unit.ipam.test_status import two
-from weave.ipam.bootstrap.modes import Observer
+from weave.ipam.bootstrap.modes import ObserverMode
 from weave.ipam.core import IpamCore
 from weave.ipam.encoding.messages import DenySpace, SpaceDenialReason, encode
 from weave.ipam.limits import SPACE_BACKOFF_MAX_S
@@ -31,7 +31,7 @@ def query(requests: SpaceRequester, owner: PeerName, now: float = 0.0) -> int:
 
 
 def test_a_peer_is_awaited_while_a_burst_of_allocations_needs_a_second_grant() -> None:
-    cluster = seeded(1, [Observer()])
+    cluster = seeded(1, [ObserverMode()])
     wait(cluster, 5)
     for number in range(150):  # the first grant has at most 128 addresses
         cluster.allocate(2, f"c{number}")

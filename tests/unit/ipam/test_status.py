@@ -5,8 +5,8 @@ from random import Random
 
 from tests.unit.ipam.cluster import peer
 from tests.unit.ipam.scenes import allocated, claimed, cluster_of, core_of, seeded, status, wait
-from weave.ipam.blocks import Block
-from weave.ipam.bootstrap.modes import Consensus, Observer, Seed
+from weave.ipam.blocks import AddressBlock
+from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode, SeedMode
 from weave.ipam.core import MALFORMED_ENTRY, IpamCore
 from weave.ipam.encoding import entries
 from weave.ipam.encoding.messages import GrantSpace, encode
@@ -22,7 +22,7 @@ def two() -> IpamCore:
         me=peer(1),
         range_=RANGE,
         default_subnet=ip_network("10.32.0.0/25"),
-        init=Seed((peer(1), peer(2))),
+        init=SeedMode((peer(1), peer(2))),
         rng=Random(1),
         stored={},
     )
@@ -48,7 +48,7 @@ def test_view_of_a_ring() -> None:
 
 
 def test_view_of_an_election() -> None:
-    cluster = cluster_of(Consensus(5), Consensus(5))
+    cluster = cluster_of(ConsensusMode(5), ConsensusMode(5))
     cluster.allocate(1, "c")
     view = core_of(cluster, 1).view()
     assert view.status == "awaiting consensus (quorum: 3, known: 2)"
@@ -58,7 +58,7 @@ def test_view_of_an_election() -> None:
 
 
 def test_peers_of_another_range_are_named() -> None:
-    core = IpamCore(me=peer(1), range_=RANGE, default_subnet=None, init=Consensus(2), rng=Random(1), stored={})
+    core = IpamCore(me=peer(1), range_=RANGE, default_subnet=None, init=ConsensusMode(2), rng=Random(1), stored={})
     core.start(0.0)
     core.peers_changed(frozenset({peer(2)}), {peer(2): "h2"}, 0.0)
     other = ip_network("10.40.0.0/16")
@@ -73,7 +73,7 @@ def test_peers_of_another_range_are_named() -> None:
 def test_records_that_contradict_each_other_are_shown_until_one_follows() -> None:
     core = two()
     keys, ring = entries.GossipKeyCodec(core.address_range), core.ownership.initial.ring_id if core.ownership else b""
-    block = Block(core.address_range.start + 128, 128)
+    block = AddressBlock(core.address_range.start + 128, 128)
     for owner in (2, 3):
         record = Range(block, peer(owner), 5, peer(owner))
         core.entries_changed([(peer(owner), keys.range_key(block), entries.encode_range(ring, record))], 1.0)
@@ -88,7 +88,7 @@ def test_records_that_contradict_each_other_are_shown_until_one_follows() -> Non
 def test_malformed_entries_are_dropped_individually_and_counted() -> None:
     core = two()
     keys = entries.GossipKeyCodec(core.address_range)
-    good = Block(core.address_range.start + 192, 64)
+    good = AddressBlock(core.address_range.start + 192, 64)
     ring = core.ownership.initial.ring_id if core.ownership else b""
     record = Range(good, peer(3), 1, peer(2))
     core.entries_changed(
@@ -110,7 +110,7 @@ def test_malformed_entries_are_dropped_individually_and_counted() -> None:
 def test_unsolicited_grant_is_ignored() -> None:
     core = two()
     assert core.ownership is not None
-    given = Range(Block(core.address_range.start + 128, 128), peer(1), 9, peer(2))
+    given = Range(AddressBlock(core.address_range.start + 128, 128), peer(1), 9, peer(2))
     core.handle_unicast(
         peer(2), encode(core.address_range, core.ownership.initial.ring_id, GrantSpace(7, (given,))), 1.0
     )
@@ -130,7 +130,7 @@ def test_hints_are_coarse_and_rate_limited() -> None:
 
 def test_space_is_requested_from_peers_that_have_some() -> None:
     """Host 1 has nothing free, and its hint says so."""
-    cluster = seeded(2, [Observer()])
+    cluster = seeded(2, [ObserverMode()])
     for number in range(1, 128):
         claimed(cluster, 1, f"c{number}", f"10.32.0.{number}/24", within=0.1)
     wait(cluster, 5)

@@ -149,11 +149,11 @@ async def test_no_pod_starts_before_the_policy_rules_are_loaded(scene):
 async def test_unready_router_removes_the_ready_file_but_not_the_plugin(scene):
     async with scene.playing():
         await until(scene.ready.exists)
-        scene.control.ready = False
+        scene.control.is_ready = False
         await until(lambda: not scene.ready.exists())
         assert scene.conflist.exists()
         scene.control.targets = []  # a restarted router has no targets
-        scene.control.ready = True
+        scene.control.is_ready = True
         await until(lambda: scene.ready.exists() and scene.control.targets == ["192.0.2.2"])
 
 
@@ -166,7 +166,7 @@ async def test_deleted_node_is_reclaimed_once_it_is_unreachable(scene, caplog):
         taken.append((peer, scene.cluster.record["leaving"][peer]["by"]))
         return 42
 
-    scene.control.takeover = take_over
+    scene.control.take_over_ranges = take_over
 
     async with scene.playing():
         await until(scene.ready.exists)
@@ -207,7 +207,7 @@ async def test_outage_of_the_api_server_changes_nothing(scene):
         scene.cluster.is_down = True
         scene.control.targets = []
         scene.cluster.nodes.pop("n2")
-        scene.control.ready = False
+        scene.control.is_ready = False
         await until(lambda: not scene.ready.exists())
-        scene.control.ready = True
+        scene.control.is_ready = True
         await until(lambda: scene.control.targets == ["192.0.2.2"] and scene.ready.exists())

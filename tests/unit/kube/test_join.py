@@ -31,7 +31,16 @@ def record_of(*peers, sealed=True, record_id="b"):
 
 def situation(**changes):
     base = JoinInputs(
-        "p", "np", RANGE, FRESH, None, {"np"}, frozenset(), is_registered=False, waited_s=0.0, new_record_id="new"
+        "p",
+        "np",
+        RANGE,
+        FRESH,
+        None,
+        {"np"},
+        frozenset(),
+        is_local_peer_registered=False,
+        seconds_since_start=0.0,
+        new_record_id="new",
     )
     return replace(base, **changes)
 
@@ -44,26 +53,28 @@ def test_first_node_creates_and_seals_the_record_then_starts():
     first = decide_join_step(situation())
     assert isinstance(first, WriteClusterRecord)
     assert first.adds_local_peer
-    second = decide_join_step(situation(record=first.record, is_registered=True))
+    second = decide_join_step(situation(record=first.record, is_local_peer_registered=True))
     assert second == WriteClusterRecord(finalize_ipam_seed(first.record, {"np"}), adds_local_peer=False)
-    assert decide_join_step(situation(record=second.record, is_registered=True)) == StartRouter(("p",))
+    assert decide_join_step(situation(record=second.record, is_local_peer_registered=True)) == StartRouter(("p",))
 
 
 def test_nodes_wait_for_each_other_but_not_for_long():
     record = record_of("p", sealed=False)
-    here = situation(record=record, nodes={"np", "nq"}, is_registered=True)
+    here = situation(record=record, node_names={"np", "nq"}, is_local_peer_registered=True)
     assert isinstance(decide_join_step(here), RetryJoin)
-    assert decide_join_step(replace(here, waited_s=limits.BOOTSTRAP_WAIT_S)) == WriteClusterRecord(
+    assert decide_join_step(replace(here, seconds_since_start=limits.BOOTSTRAP_WAIT_S)) == WriteClusterRecord(
         finalize_ipam_seed(record, {"np"}), adds_local_peer=False
     )
 
 
 def test_range_that_overlaps_services_is_refused_only_for_a_new_cluster():
-    fault = {"range_error": "no"}
+    fault = {"ipam_range_error": "no"}
     assert decide_join_step(situation(**fault)) == RefuseJoin("no")
     assert decide_join_step(situation(record=record_of("q", sealed=False), **fault)) == RefuseJoin("no")
     record = record_of("p", "q")
-    assert decide_join_step(situation(record=record, is_registered=True, **fault)) == StartRouter(record.seed)
+    assert decide_join_step(situation(record=record, is_local_peer_registered=True, **fault)) == StartRouter(
+        record.seed
+    )
     assert isinstance(
         decide_join_step(situation(saved_membership=saved_member(record), **fault)), WriteClusterRecord
     ), "the record was lost"
@@ -73,7 +84,7 @@ def test_later_node_joins_the_division_of_the_first():
     record = record_of("q")
     joined = decide_join_step(situation(record=record))
     assert joined == WriteClusterRecord(add_member(record, "p", "np"), adds_local_peer=True)
-    assert decide_join_step(situation(record=joined.record, is_registered=True)) == StartRouter(("q",))
+    assert decide_join_step(situation(record=joined.record, is_local_peer_registered=True)) == StartRouter(("q",))
 
 
 def test_restart_is_entered_before_the_router_starts():
@@ -94,7 +105,7 @@ def test_node_that_was_removed_steps_back():
 def test_node_that_was_removed_while_it_started_steps_back():
     record = record_of("p", "q")
     gone = claim_leaving_member(record, "p", "q")
-    assert isinstance(decide_join_step(situation(record=gone, is_registered=True)), ResetRouterState)
+    assert isinstance(decide_join_step(situation(record=gone, is_local_peer_registered=True)), ResetRouterState)
 
 
 def test_first_divider_that_never_started_and_was_removed_steps_back():
@@ -112,10 +123,10 @@ def test_node_of_another_ring_steps_back():
 
 def test_lost_record_is_restored_from_the_note():
     old = record_of("p", "q")
-    restored = decide_join_step(situation(saved_membership=saved_member(old), ring_members={"nq"}))
+    restored = decide_join_step(situation(saved_membership=saved_member(old), other_ready_nodes={"nq"}))
     assert restored.record.seed == old.seed
     assert decide_join_step(
-        situation(record=restored.record, saved_membership=saved_member(old), is_registered=True)
+        situation(record=restored.record, saved_membership=saved_member(old), is_local_peer_registered=True)
     ) == StartRouter(old.seed)
 
 
@@ -127,11 +138,11 @@ def test_member_joins_a_record_that_another_restored():
 
 
 def test_new_node_creates_no_second_ring_while_others_run():
-    assert isinstance(decide_join_step(situation(ring_members={"nq"})), RetryJoin)
+    assert isinstance(decide_join_step(situation(other_ready_nodes={"nq"})), RetryJoin)
 
 
 def test_another_range_is_for_a_person_to_decide():
-    assert isinstance(decide_join_step(situation(record=record_of("q"), range="10.40.0.0/16")), RefuseJoin)
+    assert isinstance(decide_join_step(situation(record=record_of("q"), ipam_range="10.40.0.0/16")), RefuseJoin)
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -171,7 +182,7 @@ def test_one_ring_however_nodes_start_and_crash(seed):
                 shared.update(record=verdict.record, version=version + 1)
                 mine["registered"] |= verdict.adds_local_peer
             elif isinstance(verdict, StartRouter):
-                mine["seed"] = verdict.seed
+                mine["seed"] = verdict.ipam_seed
             mine["read"] = None
     assert len({mine["seed"] for mine in state.values() if mine["seed"]}) <= 1
 

@@ -251,7 +251,7 @@ def test_on_rke2_pods_are_not_in_the_range_of_services():
 def test_k3s_overlay_sets_the_pod_range_and_cni_directories():
     found = yaml.safe_load((DEPLOY / "overlays" / "k3s" / "kustomization.yaml").read_text())
     options, daemon_set = (yaml.safe_load(patch["patch"]) for patch in found["patches"])
-    pods = ip_network(parse_options(["router"], {**options["data"], "NODE_NAME": "n1"}).range)
+    pods = ip_network(parse_options(["router"], {**options["data"], "NODE_NAME": "n1"}).ipam_range)
     assert not pods.overlaps(ip_network("10.43.0.0/16"))
     spec = daemon_set["spec"]["template"]["spec"]
     assert {volume["name"]: volume["hostPath"]["path"] for volume in spec["volumes"]} == {

@@ -50,7 +50,7 @@ class Kernel:
             return messages.set_neighbour(self.card, THERE.packed, mac_bytes(MAC)).body
         return (
             messages.LINK.pack(0, 0, self.card, nl.IFF_UP, 0)
-            + codec.text(nl.IFLA_IFNAME, "eth0")
+            + codec.string_attribute(nl.IFLA_IFNAME, "eth0")
             + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(OWN_MAC))
         )
 

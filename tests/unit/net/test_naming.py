@@ -10,14 +10,14 @@ A, B = PeerName("02:00:00:00:00:0a"), PeerName("02:00:00:00:00:0b")
 
 
 def test_host_end_name_fits_and_identifies_its_container() -> None:
-    name = naming.host_interface("c" * 64, "eth0")
+    name = naming.host_veth_name("c" * 64, "eth0")
     assert len(name) == 14
     assert naming.parse_veth_owner(name, naming.veth_alias("c" * 64, "eth0")) == ("c" * 64, "eth0")
 
 
 @pytest.mark.parametrize("alias", ["", "eth0", "other eth0", "c1 eth1", "c1 eth0 more"])
 def test_device_with_a_mismatched_alias_is_foreign(alias: str) -> None:
-    assert naming.parse_veth_owner(naming.host_interface("c1", "eth0"), alias) is None
+    assert naming.parse_veth_owner(naming.host_veth_name("c1", "eth0"), alias) is None
 
 
 def test_macs_are_local_single_stable_and_differ_by_owner() -> None:

@@ -19,7 +19,7 @@ from weave.net.notifications import (
     is_membership_change,
     removed_ifindex,
 )
-from weave.netlink.codec import KernelReply, attribute, nested, text, u32
+from weave.netlink.codec import KernelReply, attribute, nested, string_attribute, u32
 from weave.netlink.constants import (
     AF_BRIDGE,
     AF_INET,
@@ -115,12 +115,12 @@ def test_foreign_changes_of_the_datapath_tables_are_drift(notice: KernelReply, d
 def chain(name: str, hook: int | None, table: str = "filter") -> KernelReply:
     hooked = b"" if hook is None else nested(NFTA_CHAIN_HOOK, attribute(NFTA_HOOK_HOOKNUM, hook.to_bytes(4)))
     reported = firewall(NFT_MSG_NEWCHAIN, table)
-    return replace(reported, body=reported.body + text(NFTA_CHAIN_NAME, name) + hooked)
+    return replace(reported, body=reported.body + string_attribute(NFTA_CHAIN_NAME, name) + hooked)
 
 
 def rule(kind: int, name: str, table: str = "filter") -> KernelReply:
     reported = firewall(kind, table)
-    return replace(reported, body=reported.body + text(NFTA_RULE_CHAIN, name))
+    return replace(reported, body=reported.body + string_attribute(NFTA_RULE_CHAIN, name))
 
 
 @pytest.mark.parametrize(

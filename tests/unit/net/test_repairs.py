@@ -10,8 +10,11 @@ def test_repairs_are_reported_until_they_expire() -> None:
     for at in (1.0, 5.0):
         repairs.record("firewall", "dropped packets", at)
     repairs.record("bridge", "was down", 9)
-    assert [(item.repaired_at, item.subject) for item in repairs.recent(10)] == [(9, "bridge"), (5, "firewall")]
-    assert [item.subject for item in repairs.recent(RECENT_S + 6)] == ["bridge"]
+    assert [(item.repaired_at, item.changed_component) for item in repairs.recent(10)] == [
+        (9, "bridge"),
+        (5, "firewall"),
+    ]
+    assert [item.changed_component for item in repairs.recent(RECENT_S + 6)] == ["bridge"]
 
 
 def test_number_of_repairs_is_bounded() -> None:

@@ -29,7 +29,7 @@ def test_a_mapping_of_attributes_is_read_back(values: dict[int, bytes]) -> None:
         (codec.u8(9, 200), b"\xc8"),
         (codec.u16(9, 513), struct.pack("=H", 513)),
         (codec.u32(9, 1 << 30), struct.pack("=I", 1 << 30)),
-        (codec.text(9, "weave"), b"weave\0"),
+        (codec.string_attribute(9, "weave"), b"weave\0"),
     ],
 )
 def test_scalars_are_aligned_and_read_back(packed: bytes, payload: bytes) -> None:
@@ -65,7 +65,7 @@ def test_a_number_of_a_wrong_size_is_refused(payload: bytes) -> None:
 
 
 def test_error_carries_the_extended_ack() -> None:
-    words = codec.text(NLMSGERR_ATTR_MSG, "Port already in use")
+    words = codec.string_attribute(NLMSGERR_ATTR_MSG, "Port already in use")
     capped = struct.pack("=i", -17) + codec.HEADER.pack(60, 16, 0, 7, 0) + words
     reply = KernelReply(NLMSG_ERROR, NLM_F_ACK_TLVS | NLM_F_CAPPED, 7, capped)
     assert codec.read_error(reply) == (17, "Port already in use")
@@ -77,7 +77,7 @@ def test_error_carries_the_extended_ack() -> None:
 def test_done_message_reports_an_aborted_dump() -> None:
     assert codec.read_done(KernelReply(NLMSG_DONE, 0, 7, bytes(4))) == (0, "")
     assert codec.read_done(KernelReply(NLMSG_DONE, 0, 7, struct.pack("=i", -19))) == (19, "")
-    body = struct.pack("=i", -2) + codec.text(NLMSGERR_ATTR_MSG, "FIB table does not exist")
+    body = struct.pack("=i", -2) + codec.string_attribute(NLMSGERR_ATTR_MSG, "FIB table does not exist")
     assert codec.read_done(KernelReply(NLMSG_DONE, NLM_F_ACK_TLVS, 7, body)) == (2, "FIB table does not exist")
     with pytest.raises(MalformedNetlink):
         codec.read_done(KernelReply(NLMSG_DONE, 0, 7, b""))

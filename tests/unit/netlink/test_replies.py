@@ -16,13 +16,13 @@ from weave.netlink.codec import MalformedNetlink
 MAC = "02:11:22:33:44:55"
 LINK = (
     messages.LINK.pack(0, 0, 12, nl.IFF_UP, 0)
-    + codec.text(nl.IFLA_IFNAME, "vethwe1")
+    + codec.string_attribute(nl.IFLA_IFNAME, "vethwe1")
     + codec.u32(nl.IFLA_MTU, 1450)
     + codec.attribute(nl.IFLA_ADDRESS, mac_bytes(MAC))
     + codec.u32(nl.IFLA_MASTER, 3)
     + codec.u32(nl.IFLA_LINK, 2)
     + codec.u32(nl.IFLA_LINK_NETNSID, 4)
-    + codec.text(nl.IFLA_IFALIAS, "c1 eth0")
+    + codec.string_attribute(nl.IFLA_IFALIAS, "c1 eth0")
     + codec.nested(nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET6, codec.u8(nl.IFLA_INET6_ADDR_GEN_MODE, 1)))
     + codec.nested(
         nl.IFLA_LINKINFO,

@@ -21,7 +21,7 @@ from weave.npc.source.store import SourceSynced
 
 @dataclass
 class FakeKernel:
-    port: int = 1
+    port_id: int = 1
     loads: int = 0
     is_flushed: bool = True
     error: str = ""
@@ -56,7 +56,7 @@ def kernel(monkeypatch):
     monkeypatch.setattr(controller_module, "passes_dry_run", succeed)
     monkeypatch.setattr(Enforcer, "_watch", succeed)
     for module in (enforcer_module, controller_module):
-        monkeypatch.setattr(module, "prepare_bridge", lambda: None)
+        monkeypatch.setattr(module, "enable_bridge_netfilter", lambda: None)
     return made
 
 
@@ -84,7 +84,7 @@ async def test_first_load_removes_the_http_tables_of_a_previous_process(kernel, 
 async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, tmp_path, autojump_clock):
     kernel.is_flushed = False
     controller = start(nursery, kernel, tmp_path, PodSource.CONTAINERS)
-    controller.endpoint_store.is_complete = False
+    controller.endpoint_store.has_all_remote_endpoints = False
     await trio.sleep(1)
     assert (controller.is_ready, kernel.loads) == (False, 0)
     controller.router_watch._store_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
@@ -96,7 +96,7 @@ async def test_failed_load_is_reported_and_retried(kernel, nursery, tmp_path, au
     kernel.error = "out of memory"
     controller = start(nursery, kernel, tmp_path)
     await trio.sleep(1)
-    assert (controller.is_ready, controller.error) == (False, "out of memory")
+    assert (controller.is_ready, controller.enforcement_error) == (False, "out of memory")
     assert 'weavenpc_reconcile_failures_total{reconciler="policy"} 3.0' in render_metrics(controller, {})
     kernel.error = ""
     await trio.sleep(MAX_BACKOFF_S)
@@ -108,7 +108,10 @@ async def test_failed_restore_makes_the_controller_unready_until_it_succeeds(ker
     await controller.initial_policy_enforced.wait()
     kernel.is_flushed, kernel.error = True, "out of memory"
     await trio.sleep(POLL_INTERVAL_S + 1)
-    assert (controller.is_ready, controller.error) == (False, "cannot restore the policy tables: out of memory")
+    assert (controller.is_ready, controller.enforcement_error) == (
+        False,
+        "cannot restore the policy tables: out of memory",
+    )
     kernel.error = ""
     await trio.sleep(POLL_INTERVAL_S)
     assert (controller.is_ready, kernel.loads) == (True, 2)

@@ -35,7 +35,7 @@ def test_a_repeated_packet_is_no_further_connection() -> None:
 def test_every_request_of_a_connection_counts() -> None:
     denials = DenialLog()
     for _ in range(3):
-        denials.add(attempt()._replace(request="POST /a"), 4000, 1)
+        denials.add(attempt()._replace(http_method_and_path="POST /a"), 4000, 1)
     assert [row["connections"] for row in denials.reports(1, 60)] == [3]
 
 
@@ -51,9 +51,9 @@ def test_the_latest_are_kept_for_an_hour() -> None:
 def test_distinct_requests_are_bounded() -> None:
     denials = DenialLog()
     for number in range(MAX_REQUESTS + 5):
-        denials.add(attempt()._replace(request=f"GET /{number}"), number, 1)
+        denials.add(attempt()._replace(http_method_and_path=f"GET /{number}"), number, 1)
     rows = denials.reports(1, 60)
     assert [row["request"] for row in rows] == [*(f"GET /{number}" for number in range(MAX_REQUESTS)), "other requests"]
     assert rows[-1]["connections"] == 5
-    denials.add(attempt()._replace(request="GET /later"), 1, KEPT_S + 2)
+    denials.add(attempt()._replace(http_method_and_path="GET /later"), 1, KEPT_S + 2)
     assert [row["request"] for row in denials.reports(KEPT_S + 2, 60)] == ["GET /later"]

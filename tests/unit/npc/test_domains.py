@@ -84,7 +84,7 @@ def checksum_is_right(data):
     """Sum up as a receiver does."""
     found = read_packet(data)
     body = data[found.transport_offset :]
-    covered = found.addresses + pack(">II", found.protocol, len(body)) + body + bytes(len(body) % 2)
+    covered = found.packed_addresses + pack(">II", found.protocol, len(body)) + body + bytes(len(body) % 2)
     total = sum(unpack(f">{len(covered) // 2}H", covered))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)

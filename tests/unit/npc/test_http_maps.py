@@ -261,7 +261,7 @@ def test_clients_with_the_whole_port_need_no_proxy() -> None:
     for family, address in enumerate(PODS["server"].addresses):
         server = servers[address, 80]
         assert server.unfiltered_client_ranges == (str(PODS["other"].addresses[family]),)
-        assert server.policies == "x/cilium:p"
+        assert server.policy_names == "x/cilium:p"
 
 
 def test_without_a_proxy_http_rules_open_nothing() -> None:

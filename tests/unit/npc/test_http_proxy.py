@@ -140,7 +140,7 @@ def test_every_http_backend_sends_partial_responses_without_delay() -> None:
 
 def test_the_denial_log_names_the_direction_and_ignores_other_lines() -> None:
     assert parse_log_line(b"LR 0 - 10.0.0.1 4000 10.0.0.2 80 Egress GET /a\x1b") == DeniedRequest(
-        ip_address("10.0.0.1"), 4000, ip_address("10.0.0.2"), 80, is_egress=True, request="GET /a"
+        ip_address("10.0.0.1"), 4000, ip_address("10.0.0.2"), 80, is_egress=True, method_and_path="GET /a"
     )
     assert parse_log_line(b"Proxy http4 started.") is None
 

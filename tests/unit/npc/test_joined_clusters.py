@@ -108,7 +108,7 @@ def allowed(known: ClusterSnapshot, *, is_ingress: bool = False) -> set[str]:
 
 def in_matrix(policies: PolicyIndex, address: str, *, is_ingress: bool) -> bool:
     """Return the verdict for an address's most specific group. The HTTP proxy uses these groups."""
-    groups = group_endpoints(policies.cluster, collect_references([policies.cluster]), 4)
+    groups = group_endpoints(policies.snapshot, collect_references([policies.snapshot]), 4)
     blocks = {
         ip_network(str(group).replace("other addresses", "0.0.0.0/0")): index
         for index, group in enumerate(groups)

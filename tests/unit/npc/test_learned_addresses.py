@@ -111,8 +111,8 @@ def test_kernel_sets_add_nothing_to_a_complete_cache():
 def journalled(path):
     cache = cache_for("a.org b.org")
     journal = LearnedAddressJournal(path, cache, b"boot")
-    journal.append(learn(cache, "a.org", A, ttl_s=3600).records)
-    journal.append(learn(cache, "b.org", B, V6).records)
+    journal.append(learn(cache, "a.org", A, ttl_s=3600).new_or_renewed_records)
+    journal.append(learn(cache, "b.org", B, V6).new_or_renewed_records)
     return cache, journal
 
 
@@ -145,7 +145,7 @@ def test_damaged_and_incomplete_lines_allow_nothing(tmp_path):
 def test_renewals_do_not_grow_the_file(tmp_path):
     cache, journal = journalled(tmp_path / "file")
     for now in range(SPARE_LINES + 20):
-        journal.append(learn(cache, "b.org", B, now=now).records)
+        journal.append(learn(cache, "b.org", B, now=now).new_or_renewed_records)
     assert len((tmp_path / "file").read_text().splitlines()) < 20
 
 

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 
 from weave.errors import EnvironmentFailure
-from weave.npc.kernel.enforcer import BRIDGE_SYSCTLS, prepare_bridge
+from weave.npc.kernel.enforcer import BRIDGE_SYSCTLS, enable_bridge_netfilter
 
 
 def test_the_bridge_is_made_to_show_its_packets(tmp_path: Path) -> None:
     for name in BRIDGE_SYSCTLS:
         (tmp_path / name).write_text("0\n")
-    prepare_bridge(tmp_path)
+    enable_bridge_netfilter(tmp_path)
     assert [(tmp_path / name).read_text() for name in BRIDGE_SYSCTLS] == ["1", "1"]
 
 
@@ -23,6 +23,6 @@ def test_a_module_that_is_missing_is_loaded(tmp_path: Path) -> None:
         for name in BRIDGE_SYSCTLS:
             (root / name).write_text("1\n")
 
-    prepare_bridge(root, load)
+    enable_bridge_netfilter(root, load)
     with pytest.raises(EnvironmentFailure, match="br_netfilter"):
-        prepare_bridge(tmp_path / "never", lambda: None)
+        enable_bridge_netfilter(tmp_path / "never", lambda: None)

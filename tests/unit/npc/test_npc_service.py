@@ -141,7 +141,7 @@ class NoSource:
 
 @dataclass
 class FakeKernel:
-    port: int = 1
+    port_id: int = 1
     state: tuple[None, None] = field(default=(None, None))
 
     def table_fingerprints(self) -> tuple[None, None]:
@@ -176,7 +176,7 @@ def asking(made: PolicyController, path: Path, *questions: Mapping[str, Any]) ->
 
     def ask(question: Mapping[str, Any]) -> object:
         try:
-            return Client(path).value("GET", *question["words"], query=question.get("query"))
+            return Client(path).request_json("GET", *question["words"], query=question.get("query"))
         except Refused as exc:
             return exc.status
 

@@ -62,7 +62,7 @@ def client(name: str, family: int = 4) -> Mapping[str, str]:
 
 
 def cuts(found: ReplayResult) -> list[tuple[str, int]]:
-    return [(one.source, one.connections) for one in found.newly_denied]
+    return [(one.source, one.connection_count) for one in found.newly_denied]
 
 
 def test_replay_lists_only_recorded_flows_as_cut() -> None:

@@ -18,7 +18,7 @@ from weave.features.services.findings import service_findings
 from weave.page import AccessControl, page_routes
 
 Row = dict[str, Any]
-LOCAL = AccessControl(is_local=True)
+LOCAL = AccessControl(is_local_only=True)
 
 
 class Network(FakeControl):

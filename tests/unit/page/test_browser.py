@@ -279,7 +279,7 @@ def test_markup_is_text_in_every_view(page):
 
 
 def test_the_page_asks_for_the_token_and_reports_a_lost_router(page):
-    with served(healthy(), AccessControl(is_local=False, token="0123456789abcdef")) as url:
+    with served(healthy(), AccessControl(is_local_only=False, token="0123456789abcdef")) as url:
         page.open(url)
         page.shows("Enter the access token")
         for token, result in (("wrong", "rejected this token"), ("0123456789abcdef", "The network is healthy")):

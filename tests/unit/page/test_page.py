@@ -21,9 +21,9 @@ from weave.page.queries import CHECKS_PER_MINUTE
 
 TOKEN = "0123456789abcdef"
 LOCAL, CLOSED, OPEN = (
-    AccessControl(is_local=True),
-    AccessControl(is_local=False),
-    AccessControl(is_local=False, token=TOKEN),
+    AccessControl(is_local_only=True),
+    AccessControl(is_local_only=False),
+    AccessControl(is_local_only=False, token=TOKEN),
 )
 
 

@@ -12,7 +12,7 @@ from store.changes import Put
 from weave.config.settings import parse_settings
 from weave.controllers.containers.range_watch import diverts_container_traffic
 from weave.errors import LocalError
-from weave.ipam import Consensus
+from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.encoding.rows import table_names
 from weave.net import ForeignRoute
@@ -61,7 +61,7 @@ def prepared(*words: str, store: MemoryStore | None = None, routes: tuple[str, .
     ],
 )
 def test_a_host_among_its_own_peers_counts_once(words: list[str], hosts: int) -> None:
-    assert prepared(*words) == Consensus(hosts)
+    assert prepared(*words) == ConsensusMode(hosts)
 
 
 @pytest.mark.parametrize(
@@ -79,15 +79,15 @@ def test_a_range_with_the_address_of_a_host_is_refused(range_: str, taken: str) 
 def test_a_host_that_belongs_to_a_network_starts_whatever_its_range_is() -> None:
     store = MemoryStore()
     trio.run(store.commit, [Put(table_names(4)[2], b"seed", b"")])
-    assert prepared("--ipalloc-range=192.0.2.0/24", "192.0.2.1", store=store) == Consensus(2)
-    assert prepared("192.0.2.1", store=store, routes=("10.32.0.0/16",)) == Consensus(2)
+    assert prepared("--ipalloc-range=192.0.2.0/24", "192.0.2.1", store=store) == ConsensusMode(2)
+    assert prepared("192.0.2.1", store=store, routes=("10.32.0.0/16",)) == ConsensusMode(2)
 
 
 def test_the_default_range_is_refused_only_if_a_route_overlaps_it() -> None:
     with pytest.raises(LocalError, match=re.escape("overlaps routes of this host (10.32.0.0/16); choose another")):
         prepared("192.0.2.2", routes=("10.32.0.0/16", "10.0.0.0/8"))
-    assert prepared("192.0.2.2", routes=("10.0.0.0/8",)) == Consensus(2)
-    assert prepared("192.0.2.2", "--ipalloc-range=10.32.0.0/12", routes=("10.32.0.0/16",)) == Consensus(2)
+    assert prepared("192.0.2.2", routes=("10.0.0.0/8",)) == ConsensusMode(2)
+    assert prepared("192.0.2.2", "--ipalloc-range=10.32.0.0/12", routes=("10.32.0.0/16",)) == ConsensusMode(2)
 
 
 @pytest.mark.parametrize(
@@ -110,8 +110,8 @@ def test_a_route_is_reported_if_it_takes_packets_for_containers(destination: str
     [
         ([], RejoinMode("the bridge weave")),
         (["self.example"], RejoinMode("the bridge weave")),
-        (["192.0.2.2"], Consensus(2)),
-        (["--ipalloc-init=consensus=1"], Consensus(1)),
+        (["192.0.2.2"], ConsensusMode(2)),
+        (["--ipalloc-init=consensus=1"], ConsensusMode(1)),
     ],
 )
 def test_host_with_evidence_of_an_earlier_network_creates_no_ring_alone(args: list[str], mode: object) -> None:

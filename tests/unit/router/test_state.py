@@ -33,7 +33,7 @@ def test_a_target_is_remembered_once_however_it_is_written(
         store = MemoryStore()
         await persist_peer_targets(store, stored, (), port=PORT)
         await persist_peer_targets(store, added, dropped, port=PORT, replace=replace)
-        return (await load_local_peer_state(store)).targets
+        return (await load_local_peer_state(store)).dial_targets
 
     assert list(trio.run(scenario)) == left
 
@@ -50,22 +50,22 @@ def started(store: MemoryStore, database: Path) -> LocalPeerState:
 
 def test_restored_backup_is_recognised_once_and_continues_above_what_it_missed(tmp_path: Path) -> None:
     store, database = MemoryStore(), tmp_path / "weave.db"
-    assert [started(store, database).is_copied for _ in range(2)] == [False, False]
+    assert [started(store, database).is_restored_or_copied for _ in range(2)] == [False, False]
     backup = MemoryStore(deepcopy(store.disk))
     started(store, database)
     started(store, database)
     restored = started(backup, database)
-    assert (restored.is_copied, restored.incarnation) == (True, 5)
-    assert not started(backup, database).is_copied
+    assert (restored.is_restored_or_copied, restored.incarnation) == (True, 5)
+    assert not started(backup, database).is_restored_or_copied
 
 
 def test_copy_on_another_host_is_recognised(tmp_path: Path) -> None:
     store = MemoryStore()
     started(store, tmp_path / "weave.db")
-    assert started(MemoryStore(deepcopy(store.disk)), tmp_path / "other.db").is_copied
+    assert started(MemoryStore(deepcopy(store.disk)), tmp_path / "other.db").is_restored_or_copied
     third = tmp_path / "third.db"
     started(MemoryStore(), third)
-    assert started(MemoryStore(deepcopy(store.disk)), third).is_copied, "the note is that of another peer"
+    assert started(MemoryStore(deepcopy(store.disk)), third).is_restored_or_copied, "the note is that of another peer"
 
 
 def test_state_file_of_a_version_that_noted_nothing_is_no_copy(tmp_path: Path) -> None:
@@ -76,7 +76,7 @@ def test_state_file_of_a_version_that_noted_nothing_is_no_copy(tmp_path: Path) -
         return store
 
     store = trio.run(scenario)
-    assert not started(store, tmp_path / "weave.db").is_copied
+    assert not started(store, tmp_path / "weave.db").is_restored_or_copied
     assert started(store, tmp_path / "weave.db").incarnation == 9
 
 

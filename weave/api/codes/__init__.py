@@ -20,6 +20,6 @@ from weave.api.codes.services import *  # noqa: F403
 from weave.api.findings import FindingType
 
 
-def catalogue() -> dict[str, FindingType]:
+def finding_types_by_code() -> dict[str, FindingType]:
     """Return all types of findings by code."""
     return {value.code: value for value in globals().values() if isinstance(value, FindingType)}

@@ -44,7 +44,7 @@ CLUSTER_NOT_TRACED = FindingType(
     WARNING,
     "{address} is in the cluster {name}, whose hosts and policies are not traced",
     remedy="to see whether a policy denies the connection, run on a host of {name}",
-    command="weave flows --denied",
+    fix_command="weave flows --denied",
 )
 CLUSTER_SUBNET_ISOLATED = FindingType(
     "cluster-subnet-isolated",
@@ -66,7 +66,7 @@ ADDRESS_IN_NO_CLUSTER = FindingType(
     BROKEN,
     "{destination} is in --network-range, but in no joined cluster",
     remedy="to list the clusters, run",
-    command="weave cluster ls",
+    fix_command="weave cluster ls",
 )
 CLUSTER_IGNORED = FindingType(
     "cluster-ignored",

@@ -22,7 +22,7 @@ INTERFACE_DOWN = FindingType(
     "container",
     BROKEN,
     "{interface} is down in {container}",
-    command="{nsenter}ip link set {interface} up",
+    fix_command="{nsenter}ip link set {interface} up",
     is_safe_to_fix=True,
 )
 ARP_DISABLED = FindingType(
@@ -30,7 +30,7 @@ ARP_DISABLED = FindingType(
     "container",
     BROKEN,
     "{interface} of {container} has ARP disabled (NOARP), so it cannot reach other containers",
-    command="{nsenter}ip link set {interface} arp on",
+    fix_command="{nsenter}ip link set {interface} arp on",
     is_safe_to_fix=True,
 )
 MAC_CHANGED = FindingType(
@@ -38,7 +38,7 @@ MAC_CHANGED = FindingType(
     "container",
     BROKEN,
     "{interface} of {container} has the MAC {actual_mac} instead of {mac}, so the source guard drops its packets",
-    command="{nsenter}ip link set {interface} address {mac}",
+    fix_command="{nsenter}ip link set {interface} address {mac}",
     is_safe_to_fix=True,
 )
 MTU_TOO_LARGE = FindingType(
@@ -46,7 +46,7 @@ MTU_TOO_LARGE = FindingType(
     "container",
     BROKEN,
     "{interface} of {container} has MTU {actual_mtu}, but the weave network has MTU {mtu}, so larger packets are lost",
-    command="{nsenter}ip link set {interface} mtu {mtu}",
+    fix_command="{nsenter}ip link set {interface} mtu {mtu}",
     is_safe_to_fix=True,
 )
 VETH_MTU_TOO_SMALL = FindingType(
@@ -54,7 +54,7 @@ VETH_MTU_TOO_SMALL = FindingType(
     "container",
     BROKEN,
     "the host-side veth {port} of {container} has MTU {port_mtu} instead of {actual_mtu}, so large packets are lost",
-    command="ip link set {port} mtu {actual_mtu}",
+    fix_command="ip link set {port} mtu {actual_mtu}",
     is_safe_to_fix=True,
 )
 IPV6_DISABLED = FindingType(
@@ -62,7 +62,7 @@ IPV6_DISABLED = FindingType(
     "container",
     BROKEN,
     "IPv6 is disabled on {interface} in {container}, so it lost its address {ip}",
-    command="{nsenter}sh -c 'sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0; ip address add {address} dev "
+    fix_command="{nsenter}sh -c 'sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0; ip address add {address} dev "
     "{interface}'",
     is_safe_to_fix=True,
 )
@@ -71,7 +71,7 @@ ADDRESS_MISSING = FindingType(
     "container",
     BROKEN,
     "{interface} in {container} is missing the address {ip}",
-    command="{nsenter}ip address add {address} dev {interface}",
+    fix_command="{nsenter}ip address add {address} dev {interface}",
     is_safe_to_fix=True,
 )
 TEMPORARY_ADDRESS = FindingType(
@@ -80,7 +80,7 @@ TEMPORARY_ADDRESS = FindingType(
     BROKEN,
     "{container} sends from the temporary (privacy) IPv6 address {ip}, so the source guard drops its packets",
     remedy="disable temporary addresses",
-    command="{nsenter}sysctl -w net.ipv6.conf.{interface}.use_tempaddr=0",
+    fix_command="{nsenter}sysctl -w net.ipv6.conf.{interface}.use_tempaddr=0",
     is_safe_to_fix=True,
 )
 ADDRESS_OF_OTHER_CONTAINER = FindingType(
@@ -89,7 +89,7 @@ ADDRESS_OF_OTHER_CONTAINER = FindingType(
     BROKEN,
     "{container} uses {ip}, which is assigned to {owner}, so the source guard drops packets from this address",
     remedy="detach {cidr} from {owner}, then assign it to {container}",
-    command="weave attach {cidr} {container_id}",
+    fix_command="weave attach {cidr} {container_id}",
 )
 ADDRESS_UNASSIGNED = FindingType(
     "address-unassigned",
@@ -98,7 +98,7 @@ ADDRESS_UNASSIGNED = FindingType(
     "{container} has the address {ip}, which weave did not assign to it, so the source guard drops packets "
     "from this address",
     remedy="remove the address, or assign it to the container",
-    command="weave attach {cidr} {container_id}",
+    fix_command="weave attach {cidr} {container_id}",
 )
 SERVER_NOT_ACCEPTING = FindingType(
     "server-not-accepting",
@@ -121,7 +121,7 @@ INTERFACE_LOST = FindingType(
     "container",
     BROKEN,
     "{name} has lost its interface {interface} and is no longer attached (it had {addresses})",
-    command="weave attach {container}",
+    fix_command="weave attach {container}",
     is_safe_to_fix=True,
 )
 RUNTIME_INTERFACE_LOST = FindingType(

@@ -3,10 +3,10 @@
 from weave.api.findings import BROKEN, WARNING, FindingType
 
 FIREWALL_LIMIT = FindingType(
-    "firewall-limit", "limit", WARNING, "{cause}", remedy="allow this traffic", command="{command}"
+    "firewall-limit", "limit", WARNING, "{cause}", remedy="allow this traffic", fix_command="{command}"
 )
 FIREWALL_MAY_DROP = FindingType(
-    "firewall-may-drop", "firewall", WARNING, "perhaps: {cause}", remedy="allow this traffic", command="{command}"
+    "firewall-may-drop", "firewall", WARNING, "perhaps: {cause}", remedy="allow this traffic", fix_command="{command}"
 )
 FIREWALL_NOTRACK = FindingType(
     "firewall-notrack", "firewall", BROKEN, "{cause}", remedy="remove the rule, or exclude this traffic from it"
@@ -20,7 +20,7 @@ FIREWALL_DROPS_ROUTED_SOURCE = FindingType(
     BROKEN,
     "{cause}, because of the client's source address",
     remedy="if {source} should have access, change the rules. To list them, run",
-    command="{command}",
+    fix_command="{command}",
 )
 FIREWALL_DROPS_SOURCE = FindingType(
     "firewall-drops-source",
@@ -28,13 +28,13 @@ FIREWALL_DROPS_SOURCE = FindingType(
     BROKEN,
     "{cause}, because of the client's source address",
     remedy="if {source} should have access, change the rules. To list them, run",
-    command="{command}",
+    fix_command="{command}",
 )
 FIREWALL_DROPS_ROUTED = FindingType(
-    "firewall-drops-routed", "firewall", BROKEN, "{cause}", remedy="allow this traffic", command="{command}"
+    "firewall-drops-routed", "firewall", BROKEN, "{cause}", remedy="allow this traffic", fix_command="{command}"
 )
 FIREWALL_DROPS = FindingType(
-    "firewall-drops", "firewall", BROKEN, "{cause}", remedy="allow this traffic", command="{command}"
+    "firewall-drops", "firewall", BROKEN, "{cause}", remedy="allow this traffic", fix_command="{command}"
 )
 FIREWALL_NOT_CHECKED = FindingType(
     "firewall-not-checked", "firewall", WARNING, "the firewall rules could not be read, so they were not checked"

@@ -7,7 +7,7 @@ FORWARDING_DISABLED = FindingType(
     "settings",
     BROKEN,
     "net.{name} is 0, so this host does not forward between containers and external networks",
-    command="sysctl -w net.{name}=1",
+    fix_command="sysctl -w net.{name}=1",
     is_safe_to_fix=True,
 )
 CONNTRACK_FULL = FindingType(
@@ -15,7 +15,7 @@ CONNTRACK_FULL = FindingType(
     "settings",
     BROKEN,
     "the conntrack table has {count} of at most {limit} entries, and the kernel drops new connections when it is full",
-    command="sysctl -w net.netfilter.nf_conntrack_max={raised_limit}",
+    fix_command="sysctl -w net.netfilter.nf_conntrack_max={raised_limit}",
     is_safe_to_fix=True,
 )
 CONTAINERS_MISROUTED = FindingType(
@@ -24,7 +24,7 @@ CONTAINERS_MISROUTED = FindingType(
     BROKEN,
     "this host routes container addresses such as {address} via {device} instead of via the bridge {bridge}",
     remedy="remove the conflicting route. To show the route, run",
-    command="ip route get {address}",
+    fix_command="ip route get {address}",
 )
 CONTAINERS_UNROUTABLE = FindingType(
     "containers-unroutable",
@@ -32,7 +32,7 @@ CONTAINERS_UNROUTABLE = FindingType(
     BROKEN,
     "a route of this host rejects container addresses such as {address} ({error})",
     remedy="remove the conflicting route. To show the route, run",
-    command="ip route get {address}",
+    fix_command="ip route get {address}",
 )
 VXLAN_SOURCE_MISMATCH = FindingType(
     "vxlan-source-mismatch",
@@ -48,7 +48,7 @@ UNDERLAY_MTU_TOO_SMALL = FindingType(
     WARNING,
     "{device} has MTU {mtu}, but VXLAN needs {needed}, so large container packets are slow or lost",
     remedy="start one router with a smaller --mtu, or raise the MTU of {device}",
-    command="ip link set {device} mtu {needed}",
+    fix_command="ip link set {device} mtu {needed}",
 )
 PEER_UNROUTABLE = FindingType(
     "peer-unroutable",
@@ -56,7 +56,7 @@ PEER_UNROUTABLE = FindingType(
     BROKEN,
     "this host has no usable route to {host} ({error})",
     remedy="add or correct the route. To show the route, run",
-    command="ip route get {remote}",
+    fix_command="ip route get {remote}",
 )
 PEER_MISROUTED = FindingType(
     "peer-misrouted",
@@ -64,14 +64,14 @@ PEER_MISROUTED = FindingType(
     BROKEN,
     "this host routes packets for {host} via {device}{on_link}",
     remedy="remove the conflicting route. To show the route, run",
-    command="ip route get {remote}",
+    fix_command="ip route get {remote}",
 )
 BRIDGE_PORT_ISOLATED = FindingType(
     "bridge-port-isolated",
     "forwarding",
     BROKEN,
     "the bridge port {port} is isolated, so {container} cannot reach containers on other hosts",
-    command="bridge link set dev {port} isolated off",
+    fix_command="bridge link set dev {port} isolated off",
     is_safe_to_fix=True,
 )
 BRIDGE_PORT_DOWN = FindingType(
@@ -79,7 +79,7 @@ BRIDGE_PORT_DOWN = FindingType(
     "container",
     BROKEN,
     "the bridge port {port} is down, so {affected} unreachable",
-    command="ip link set {port} up",
+    fix_command="ip link set {port} up",
     is_safe_to_fix=True,
 )
 BRIDGE_PORT_BLOCKED = FindingType(
@@ -87,7 +87,7 @@ BRIDGE_PORT_BLOCKED = FindingType(
     "container",
     BROKEN,
     "the bridge port {port} is not forwarding, so {affected} unreachable",
-    command="bridge link set dev {port} state 3",
+    fix_command="bridge link set dev {port} state 3",
     is_safe_to_fix=True,
 )
 DISK_READ_ONLY = FindingType(
@@ -96,7 +96,7 @@ DISK_READ_ONLY = FindingType(
     BROKEN,
     "the file system of {path} is read-only, so no address can be allocated",
     remedy="check `dmesg` for disk errors, then remount the file system",
-    command="mount -o remount,rw $(findmnt -nT {path} -o TARGET)",
+    fix_command="mount -o remount,rw $(findmnt -nT {path} -o TARGET)",
 )
 DISK_FULL = FindingType(
     "disk-full",
@@ -125,7 +125,7 @@ PROCESS_STOPPED = FindingType(
     BROKEN,
     "the {name} process {pid} is stopped (state T), for example by SIGSTOP",
     remedy="`kill -CONT {pid}` resumes it",
-    command="kill -CONT {pid}",
+    fix_command="kill -CONT {pid}",
     is_safe_to_fix=True,
 )
 PROCESS_BLOCKED = FindingType(
@@ -134,7 +134,7 @@ PROCESS_BLOCKED = FindingType(
     WARNING,
     "the {name} process {pid} is blocked on disk I/O or in the kernel (state D)",
     remedy="check the kernel log",
-    command="dmesg",
+    fix_command="dmesg",
 )
 FILE_LIMIT_REACHED = FindingType(
     "file-limit-reached",
@@ -150,7 +150,7 @@ ROUTER_NOT_RUNNING = FindingType(
     BROKEN,
     "the router is not running: nothing listens at {socket}",
     remedy="select another socket with `weave --socket`, or start the router",
-    command="{command}",
+    fix_command="{command}",
 )
 ROUTER_EXITED = FindingType(
     "router-exited",
@@ -158,7 +158,7 @@ ROUTER_EXITED = FindingType(
     BROKEN,
     "the router is not running. It exited with: {reason}",
     remedy="fix that error, then start the router",
-    command="{command}",
+    fix_command="{command}",
     evidence="the end of {log}",
 )
 ROUTER_BUSY = FindingType(
@@ -175,7 +175,7 @@ ROUTER_HUNG = FindingType(
     BROKEN,
     "the router process {pid} does not respond, although it is idle (state {process_state})",
     remedy="check its log, then restart the router",
-    command="kill {pid}; {start}",
+    fix_command="kill {pid}; {start}",
     evidence="{evidence}",
 )
 BRIDGE_MISSING = FindingType(

@@ -9,7 +9,7 @@ IPAM_OWNERS_UNREACHABLE = FindingType(
     BROKEN,
     "the free addresses of {range} belong to unreachable hosts ({hosts})",
     remedy="start their routers; if the hosts were removed permanently, run",
-    command="weave rmpeer {hosts}",
+    fix_command="weave rmpeer {hosts}",
 )
 IPAM_REQUEST_UNANSWERED = FindingType(
     "ipam-request-unanswered",

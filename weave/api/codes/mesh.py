@@ -15,7 +15,7 @@ HOST_DRAINED = FindingType(
     WARNING,
     "the host is drained, so it serves no VIP and no service",
     remedy="end the drain after the maintenance",
-    command="weave drain --undo",
+    fix_command="weave drain --undo",
 )
 MESH_ISOLATED = FindingType(
     "mesh-isolated",
@@ -45,7 +45,7 @@ RANGE_OWNER_REVOKED = FindingType(
     WARNING,
     "the revoked host {peer} still owns {ips} addresses",
     remedy="reclaim the addresses",
-    command="weave rmpeer {name}",
+    fix_command="weave rmpeer {name}",
 )
 NICKNAME_DUPLICATE = FindingType(
     "nickname-duplicate",
@@ -60,7 +60,7 @@ PEER_NAME_UNRESOLVED = FindingType(
     WARNING,
     "no connection to {address}: {reason}",
     remedy="correct the host name, or remove it from the peers",
-    command="weave forget {host}",
+    fix_command="weave forget {host}",
 )
 PEER_REFUSES_CONNECTION = FindingType(
     "peer-refuses-connection",
@@ -149,7 +149,7 @@ ROUTER_UNRESPONSIVE = FindingType(
     "the router of {host} is connected but does not respond: it is hung, suspended or overloaded, or has just "
     "lost its network",
     remedy="check the router's state and log on that host",
-    command="weave status",
+    fix_command="weave status",
 )
 ROUTER_OUTDATED = FindingType(
     "router-outdated",
@@ -164,7 +164,7 @@ CONNECTIONS_DENIED = FindingType(
     "note",
     "network policy has denied connections between {pairs} of endpoints, such as {pair} {protocol}/{port}{reason}",
     remedy="this includes denied probes. To list the connections, run",
-    command="weave flows --denied",
+    fix_command="weave flows --denied",
 )
 TC_FILTER = FindingType(
     "tc-filter",
@@ -172,7 +172,7 @@ TC_FILTER = FindingType(
     WARNING,
     "a tc filter on {device} ({direction}) may drop packets",
     remedy="if the filter is left over from another network plugin, remove it",
-    command="tc qdisc del dev {device} clsact",
+    fix_command="tc qdisc del dev {device} clsact",
 )
 TBF_BURST_TOO_SMALL = FindingType(
     "tbf-burst-too-small",
@@ -180,7 +180,7 @@ TBF_BURST_TOO_SMALL = FindingType(
     WARNING,
     "the tbf qdisc on {device} drops all packets that exceed its burst of {burst} bytes, which is below the MTU",
     remedy="raise the burst above the MTU, or remove the qdisc",
-    command="tc qdisc del dev {device} root",
+    fix_command="tc qdisc del dev {device} root",
 )
 QDISC = FindingType(
     "qdisc",
@@ -188,7 +188,7 @@ QDISC = FindingType(
     WARNING,
     "the {kind} qdisc on {device} may delay, drop or rate-limit packets",
     remedy="if the qdisc is not intended, remove it",
-    command="tc qdisc del dev {device} root",
+    fix_command="tc qdisc del dev {device} root",
 )
 IPSEC_POLICY = FindingType(
     "ipsec-policy",
@@ -196,7 +196,7 @@ IPSEC_POLICY = FindingType(
     WARNING,
     "an IPsec policy may drop packets ({selector}, {direction}, {action})",
     remedy="if the policy is stale, remove it",
-    command="ip xfrm policy delete {selector} dir {direction}",
+    fix_command="ip xfrm policy delete {selector} dir {direction}",
 )
 UNDERLAY_ADDRESS_CONFLICT = FindingType(
     "underlay-address-conflict",

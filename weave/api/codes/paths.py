@@ -8,7 +8,7 @@ NOT_ADMITTED = FindingType(
     BROKEN,
     "weave-npc has not admitted {source} yet, so all its traffic is blocked",
     remedy="to see the reason, run",
-    command="weave policy status",
+    fix_command="weave policy status",
 )
 SAME_HOST = FindingType(
     "same-host", "forwarding", "ok", "{destination} is also on this host, so the bridge forwards to it directly"
@@ -20,7 +20,7 @@ BRIDGE_ADDRESS_MISSING = FindingType(
     BROKEN,
     "the bridge {bridge} is missing the address {address}",
     remedy="restore the address",
-    command="weave expose {address}/{prefix_length}",
+    fix_command="weave expose {address}/{prefix_length}",
 )
 CONTAINER_NOT_INSPECTED = FindingType(
     "container-not-inspected", "container", WARNING, "cannot inspect {source}: {read_error}"
@@ -31,7 +31,7 @@ INTERFACE_MISSING = FindingType(
     BROKEN,
     "{interface} is missing in {source}, or belongs to another network",
     remedy="detach the container and attach it again",
-    command="weave detach {container_id}; weave attach {container_id}",
+    fix_command="weave detach {container_id}; weave attach {container_id}",
 )
 INTERFACE_OK = FindingType(
     "interface-ok", "container", "ok", "{interface} is up, on the bridge, with {address}, {mac} and MTU {actual_mtu}"
@@ -49,7 +49,7 @@ MTU_TOO_SMALL = FindingType(
     WARNING,
     "{interface} has MTU {actual_mtu} instead of {mtu}, so larger incoming packets are lost",
     remedy="unless the MTU is intended, raise it",
-    command="{nsenter}ip link set {interface} mtu {mtu}",
+    fix_command="{nsenter}ip link set {interface} mtu {mtu}",
 )
 STATIC_NEIGHBOUR_WRONG = FindingType(
     "static-neighbour-wrong",
@@ -57,7 +57,7 @@ STATIC_NEIGHBOUR_WRONG = FindingType(
     BROKEN,
     "{source} has a permanent neighbour entry that maps {address} to {actual_mac}, but {destination} has the MAC {mac}",
     remedy="remove the entry",
-    command="{nsenter}ip neigh del {address} dev {device}",
+    fix_command="{nsenter}ip neigh del {address} dev {device}",
     is_safe_to_fix=True,
 )
 NEIGHBOUR_MISSING = FindingType(
@@ -147,7 +147,7 @@ DEFAULT_ROUTE_MISSING = FindingType(
     BROKEN,
     "{container} has no route to the external address {address}",
     remedy="run `weave expose` on the host, and add a default route, as `weave attach --default-route` does",
-    command="{nsenter}ip route add default via {gateway}",
+    fix_command="{nsenter}ip route add default via {gateway}",
 )
 ROUTE_REJECTS = FindingType(
     "route-rejects",
@@ -155,7 +155,7 @@ ROUTE_REJECTS = FindingType(
     BROKEN,
     "the routes or ip rules of {container} reject {flow} to {address} ({error})",
     remedy="restore the route, or remove the rule. To test the route, run",
-    command="{command}",
+    fix_command="{command}",
 )
 ROUTE_CONFLICT = FindingType(
     "route-conflict",
@@ -163,7 +163,7 @@ ROUTE_CONFLICT = FindingType(
     BROKEN,
     "{container} routes packets for {address} via {device} instead of {interface}{rule}",
     remedy="remove the conflicting {culprit}. To show the route, run",
-    command="{command}",
+    fix_command="{command}",
 )
 ROUTE_OUTSIDE_WEAVE = FindingType(
     "route-outside-weave", "route", "ok", "{container} routes {address} via {device}, outside the weave network"
@@ -181,7 +181,7 @@ REVERSE_PATH_FILTER = FindingType(
     BROKEN,
     "this host does not forward {packets} from {sender} to {address} ({error})",
     remedy="correct the route to {source} for the reverse path filter (rp_filter)",
-    command="ip route get {source}",
+    fix_command="ip route get {source}",
 )
 HOST_NO_EXTERNAL_ROUTE = FindingType(
     "host-no-external-route",
@@ -189,7 +189,7 @@ HOST_NO_EXTERNAL_ROUTE = FindingType(
     BROKEN,
     "this host does not forward {packets} from {sender} to {address} ({error})",
     remedy="correct the route to {address}",
-    command="ip route get {address}",
+    fix_command="ip route get {address}",
 )
 HOST_ROUTE_DEAD = FindingType(
     "host-route-dead",
@@ -226,7 +226,7 @@ ADDRESS_UNKNOWN = FindingType(
     BROKEN,
     "no container or host has {address}{owner}",
     remedy="check that the container is running, and attach it on its host",
-    command="weave attach CONTAINER",
+    fix_command="weave attach CONTAINER",
 )
 TRACE_HOST_UNREACHABLE = FindingType(
     "trace-host-unreachable",
@@ -234,7 +234,7 @@ TRACE_HOST_UNREACHABLE = FindingType(
     WARNING,
     "the router of {nickname} is unreachable, so this direction was not traced",
     remedy="check on that host that the router is running",
-    command="weave status",
+    fix_command="weave status",
 )
 TRACE_RESPONSE_INVALID = FindingType(
     "trace-response-invalid", "router", WARNING, "the router of {nickname} sent an invalid response: {error}"

@@ -28,7 +28,7 @@ POLICY_DENIES = FindingType(
     BROKEN,
     "{flow}: {direction} is denied: {error}",
     remedy="to allow the connection, change the policy. To show the matching rules, run",
-    command="weave policy trace {request}",
+    fix_command="weave policy trace {request}",
 )
 NPC_UNRESPONSIVE = FindingType("npc-unresponsive", "policy", WARNING, "cannot query weave-npc on this host: {error}")
 POLICY_DENIES_CONNECTION = FindingType("policy-denies-connection", "policy", BROKEN, "{port}: {reason}")

@@ -39,7 +39,7 @@ PROBES_PARTLY_LOST = FindingType(
     BROKEN,
     "{flow}: {lost} of {sent} probes from {source} to {destination} got no reply",
     remedy="check the links and the backends",
-    command="weave status",
+    fix_command="weave status",
 )
 PROBES_NO_ROUTE = FindingType(
     "probes-no-route",
@@ -93,7 +93,7 @@ EPHEMERAL_PORTS_EXHAUSTED = FindingType(
     BROKEN,
     "{container} has run out of ephemeral ports ({strerror})",
     remedy="close connections in the container, or widen its port range",
-    command="{nsenter}sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
+    fix_command="{nsenter}sysctl -w net.ipv4.ip_local_port_range='1024 65535'",
 )
 PROBES_FAILED = FindingType(
     "probes-failed",
@@ -101,7 +101,7 @@ PROBES_FAILED = FindingType(
     BROKEN,
     "{flow}: cannot send packets from {container}: {error}",
     remedy="check that the container is running and has its address",
-    command="weave ps",
+    fix_command="weave ps",
 )
 PROBES_NOT_SENT = FindingType(
     "probes-not-sent",
@@ -116,7 +116,7 @@ PROBES_REJECTED = FindingType(
     BROKEN,
     "{flow}: the packets are rejected after {hop} ({error})",
     remedy="check for a `reject` rule in the firewall of {host}",
-    command="nft list ruleset",
+    fix_command="nft list ruleset",
 )
 PROBES_BYPASS_WEAVE = FindingType(
     "probes-bypass-weave",
@@ -264,7 +264,7 @@ REDIRECTED_BY_HOST = FindingType(
     BROKEN,
     "{flow}: a NAT rule on {host} redirects the connections to its own port {port}, so they do not reach {destination}",
     remedy="restrict the REDIRECT or DNAT rule to an interface or a destination. To list the rules, run",
-    command="iptables-save -t nat; nft list ruleset",
+    fix_command="iptables-save -t nat; nft list ruleset",
 )
 DNAT_BY_HOST = FindingType(
     "dnat-by-host",
@@ -272,7 +272,7 @@ DNAT_BY_HOST = FindingType(
     WARNING,
     "{flow}: a DNAT rule on {host} sends the connections to {target} port {port} instead of {destination}",
     remedy="if that is not intended, correct the rule. To list the rules, run",
-    command="iptables-save -t nat; nft list ruleset",
+    fix_command="iptables-save -t nat; nft list ruleset",
 )
 SEGMENTS_CLAMPED = FindingType(
     "segments-clamped", "size", "ok", "{flow}: the MSS is clamped, and segments with {size} bytes pass"

@@ -30,7 +30,7 @@ CLIENT_POLICY_NOT_EVALUATED = FindingType(
     WARNING,
     "{flow}: policy was not evaluated for {client}, because the router or weave-npc on {peer} did not respond",
     remedy="check both processes on that host",
-    command="weave policy status",
+    fix_command="weave policy status",
 )
 EGRESS_NOT_TESTED = FindingType(
     "egress-not-tested",
@@ -68,7 +68,7 @@ EGRESS_IP_OWNERLESS = FindingType(
     BROKEN,
     "the container must use the egress IP {address}, but no host owns that address",
     remedy="to see the reason, run",
-    command="weave status",
+    fix_command="weave status",
 )
 EGRESS_OWNER_UNREACHABLE = FindingType(
     "egress-owner-unreachable",
@@ -76,7 +76,7 @@ EGRESS_OWNER_UNREACHABLE = FindingType(
     BROKEN,
     "the container must use the egress IP {address}, but its owner {owner} is unreachable",
     remedy="to see the reason, run",
-    command="weave status connections",
+    fix_command="weave status connections",
 )
 EGRESS_IP_OK = FindingType("egress-ip-ok", "forward", "ok", "an egress rule assigns the egress IP {address} on {owner}")
 CLIENT_BLOCKED = FindingType(
@@ -131,7 +131,7 @@ IMPORTED_SERVICE_DOWN = FindingType(
     BROKEN,
     "the imported service {service} has no ready backend that this host can use",
     remedy="check the backends in the exporting clusters ({clusters}), and the state of those clusters",
-    command="weave cluster ls",
+    fix_command="weave cluster ls",
 )
 VIP_OWNERLESS = FindingType(
     "vip-ownerless",

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from weave.api.routes import addresses, containers, mesh, names, status
-from weave.api.server.openapi import build_document
+from weave.api.server.openapi import build_openapi_document
 from weave.api.server.operations import ApiCall, Operation
 from weave.api.server.replies import ApiReply
 
@@ -12,7 +12,7 @@ def all_operations(features: Sequence[Operation]) -> tuple[Operation, ...]:
     """Return all API operations: the core operations, those in `features`, and `GET /openapi.json`."""
 
     async def describe(_: ApiCall) -> ApiReply:
-        return ApiReply(value=build_document(operations))
+        return ApiReply(value=build_openapi_document(operations))
 
     operations = (
         *status.OPERATIONS,

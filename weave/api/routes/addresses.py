@@ -96,7 +96,7 @@ OPERATIONS = (
         fields=(LEGACY,),
         openapi_tag="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "POST",
@@ -107,7 +107,7 @@ OPERATIONS = (
         fields=(LEGACY,),
         openapi_tag="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "PUT",
@@ -118,7 +118,7 @@ OPERATIONS = (
         fields=(LEGACY,),
         openapi_tag="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "DELETE",
@@ -139,7 +139,7 @@ OPERATIONS = (
         "nothing",
         openapi_tag="addresses",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "GET",

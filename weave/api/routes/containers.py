@@ -42,7 +42,7 @@ _ADDRESSES_ANSWER = "the addresses, as text without prefix lengths"
 
 
 async def _handle_cni_request(call: ApiCall) -> ApiReply:
-    status, stdout = await call.components.cni.answer(call.path_parameters["plugin"], call.body)
+    status, stdout = await call.components.cni.handle_request(call.path_parameters["plugin"], call.body)
     return ApiReply(f"{status}\n{stdout}")
 
 
@@ -69,16 +69,16 @@ async def _attach(call: ApiCall) -> ApiReply:
     done = await call.control.attach(
         AttachSpec(
             container=call.path_parameters["container"],
-            netns=_parse_netns(call.text("netns"), call.number("pid")),
-            interface=_parse_interface_name(call.text("interface")),
-            requests=parse_address_requests(call.texts("addresses")) or (DEFAULT_REQUEST,),
-            fqdns=call.texts("fqdns"),
-            default_fqdn=call.text("own_fqdn"),
-            mac=_parse_mac(call.text("mac")),
-            mtu=call.number("mtu"),
+            netns=_parse_netns(call.text_argument("netns"), call.int_argument("pid")),
+            interface=_parse_interface_name(call.text_argument("interface")),
+            address_requests=parse_address_requests(call.list_argument("addresses")) or (DEFAULT_REQUEST,),
+            fqdns=call.list_argument("fqdns"),
+            default_fqdn=call.text_argument("own_fqdn"),
+            mac=_parse_mac(call.text_argument("mac")),
+            mtu=call.int_argument("mtu"),
             default_route=call.flag("default_route"),
             multicast_route=call.flag("multicast_route", default=True),
-            labels=parse_labels(call.texts("labels")),
+            labels=parse_labels(call.list_argument("labels")),
         )
     )
     return ApiReply(value=_attachment_to_json(done))
@@ -112,12 +112,12 @@ def _parse_mac(text: str | None) -> str | None:
 
 
 async def _detach(call: ApiCall) -> ApiReply:
-    interface = call.text("interface")
+    interface = call.text_argument("interface")
     removed = await call.control.detach(
         DetachSpec(
             container=call.path_parameters["container"],
             interface=None if interface is None else _parse_interface_name(interface),
-            requests=parse_address_requests(call.texts("addresses")),
+            requests=parse_address_requests(call.list_argument("addresses")),
         )
     )
     return _addresses_reply(removed)
@@ -145,7 +145,7 @@ async def _list_container_attachments(call: ApiCall) -> ApiReply:
 
 
 async def _attach_secondary(call: ApiCall) -> ApiReply:
-    netns = _parse_netns(call.text("netns"), call.number("pid"))
+    netns = _parse_netns(call.text_argument("netns"), call.int_argument("pid"))
     return ApiReply(
         value=_secondary_attachment_to_json(
             await call.components.secondary_interfaces.attach(call.path_parameters["container"], netns, call.body)
@@ -171,8 +171,8 @@ def _secondary_attachment_to_json(attachment: SecondaryInterfaceAttachment) -> d
 
 
 async def _list_endpoints(call: ApiCall) -> ApiReply:
-    after = call.number("after")
-    joined_after = call.number("joined_after")
+    after = call.int_argument("after")
+    joined_after = call.int_argument("joined_after")
     snapshot: tuple[int, Sequence[EndpointReport]] | None = None
     with trio.move_on_after(WATCH_S) as waiting:
         async with trio.open_nursery() as nursery:
@@ -204,7 +204,7 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
 
 
 async def _cancel_on_joined_endpoints_change(call: ApiCall, joined_after: int, waiting: trio.CancelScope) -> None:
-    await call.control.joined_generation(joined_after)
+    await call.control.wait_for_joined_endpoints_change(joined_after)
     waiting.cancel()
 
 
@@ -214,10 +214,10 @@ async def _joined_cluster_fields(call: ApiCall, after: int | None, joined_after:
     In a long poll (`after` is set), the endpoints of other clusters are included only if the client's copy is outdated:
     `joined_after` is given, and differs from the current generation number of those endpoints.
     """
-    cluster = call.control.cluster()
+    cluster = call.control.local_cluster()
     if cluster is None:
         return {}
-    generation = await call.control.joined_generation(None)
+    generation = await call.control.wait_for_joined_endpoints_change(None)
     value: dict[str, object] = {"cluster": cluster, "joined_generation": generation}
     if after is None or joined_after not in (None, generation):
         value["joined_endpoints"] = call.control.joined_endpoints()
@@ -238,9 +238,11 @@ def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
 
 
 async def _expose(call: ApiCall) -> ApiReply:
-    requests = parse_address_requests(call.texts("addresses")) or (DEFAULT_REQUEST,)
+    requests = parse_address_requests(call.list_argument("addresses")) or (DEFAULT_REQUEST,)
     masquerade = call.flag("masquerade", default=True)
-    return _addresses_reply(await call.components.exposure.expose(requests, call.text("fqdn"), masquerade=masquerade))
+    return _addresses_reply(
+        await call.components.exposure.expose(requests, call.text_argument("fqdn"), masquerade=masquerade)
+    )
 
 
 async def _expose_address(call: ApiCall) -> ApiReply:
@@ -250,7 +252,9 @@ async def _expose_address(call: ApiCall) -> ApiReply:
 
 
 async def _unexpose_host(call: ApiCall) -> ApiReply:
-    return _addresses_reply(await call.components.exposure.hide(parse_address_requests(call.texts("addresses"))))
+    return _addresses_reply(
+        await call.components.exposure.hide(parse_address_requests(call.list_argument("addresses")))
+    )
 
 
 _NETNS_FIELDS = (
@@ -299,7 +303,7 @@ OPERATIONS = (
         fields=_ATTACH_FIELDS,
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "DELETE",
@@ -329,7 +333,7 @@ OPERATIONS = (
         openapi_tag="containers",
         takes_raw_body=True,
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "GET",
@@ -339,7 +343,7 @@ OPERATIONS = (
         f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
         fields=(
             ArgumentSpec(
                 "after",
@@ -366,7 +370,7 @@ OPERATIONS = (
         _ADDRESSES_ANSWER,
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
         fields=(
             _REQUESTS,
             ArgumentSpec("fqdn", FieldType.TEXT, "Name to register with them.", "h1.weave.local."),
@@ -386,7 +390,7 @@ OPERATIONS = (
         "nothing",
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
         fields=(ArgumentSpec("skipNAT", FieldType.FLAG, "Do not masquerade.", example=False),),
     ),
     Operation(
@@ -416,7 +420,7 @@ OPERATIONS = (
         "the exit status, a line feed, and what the plugin prints",
         openapi_tag="containers",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
         takes_raw_body=True,
     ),
 )

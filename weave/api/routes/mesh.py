@@ -9,12 +9,12 @@ _PEERS = "Hosts as name or address, optionally with :port."
 
 
 async def _connect_peers(call: ApiCall) -> ApiReply:
-    await call.control.connect(call.texts("peer"), replace=call.flag("replace"))
+    await call.control.connect(call.list_argument("peer"), replace=call.flag("replace"))
     return DONE
 
 
 async def _forget_peers(call: ApiCall) -> ApiReply:
-    await call.control.forget(call.texts("peer"))
+    await call.control.forget_targets(call.list_argument("peer"))
     return DONE
 
 
@@ -24,13 +24,13 @@ async def _create_invitation(call: ApiCall) -> ApiReply:
 
 
 async def _hand_over_ranges(call: ApiCall) -> ApiReply:
-    await call.control.hand_over()
+    await call.control.hand_over_ranges()
     return DONE
 
 
 async def _take_over_ranges(call: ApiCall) -> ApiReply:
     peer = call.path_parameters["peer"]
-    count = await call.control.takeover(peer)
+    count = await call.control.take_over_ranges(peer)
     return ApiReply(f"{count} IPs taken over from {peer}", {"peer": peer, "addresses": count})
 
 

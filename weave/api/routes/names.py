@@ -26,7 +26,7 @@ async def _get_dns_address(call: ApiCall) -> ApiReply:
 
 async def _ensure_dns_address(call: ApiCall) -> ApiReply:
     _require_dns_report(call)
-    address = str(await call.control.name_service())
+    address = str(await call.control.ensure_dns_server_address())
     return ApiReply(address, {"address": address})
 
 
@@ -49,7 +49,7 @@ async def _resolve_name(call: ApiCall) -> ApiReply:
 
 
 async def _add_name(call: ApiCall) -> ApiReply:
-    fqdn = call.text("fqdn")
+    fqdn = call.text_argument("fqdn")
     assert fqdn is not None
     await call.components.name_registrar.add(call.path_parameters["container"], fqdn, call.path_address())
     return DONE
@@ -57,7 +57,7 @@ async def _add_name(call: ApiCall) -> ApiReply:
 
 async def _remove_name(call: ApiCall) -> ApiReply:
     address = call.path_address() if "address" in call.path_parameters else None
-    await call.control.remove_name(call.path_parameters.get("container"), call.text("fqdn"), address)
+    await call.control.remove_name(call.path_parameters.get("container"), call.text_argument("fqdn"), address)
     return DONE
 
 
@@ -82,7 +82,7 @@ OPERATIONS = (
         "its address",
         openapi_tag="names",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "GET",

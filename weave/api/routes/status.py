@@ -14,7 +14,7 @@ async def _get_report(call: ApiCall) -> ApiReply:
 
 async def _get_status_overview(call: ApiCall) -> ApiReply:
     report = call.control.report()
-    return ApiReply(render_overview(report), report, status=200 if call.control.ready else 503)
+    return ApiReply(render_overview(report), report, status=200 if call.control.is_ready else 503)
 
 
 async def _get_status_page(call: ApiCall) -> ApiReply:
@@ -25,25 +25,27 @@ async def _get_status_page(call: ApiCall) -> ApiReply:
     value = status_page_to_json(report, name)
     if value is None:
         raise FeatureDisabled(f"no status available: this router runs without {PARTS[name].service}")
-    return ApiReply(render_status_page(report, name), value, status=200 if call.control.ready else 503)
+    return ApiReply(render_status_page(report, name), value, status=200 if call.control.is_ready else 503)
 
 
 async def _run_trace(call: ApiCall) -> ApiReply:
-    source = call.text("from")
-    destination = call.text("to")
+    source = call.text_argument("from")
+    destination = call.text_argument("to")
     assert source is not None
     assert destination is not None
-    trace = await call.components.diagnosis.trace(source, destination, call.text("port"))
+    trace = await call.components.diagnosis.trace(source, destination, call.text_argument("port"))
     return ApiReply(render_trace(trace), trace)
 
 
 async def _run_check(call: ApiCall) -> ApiReply:
-    check_report = await call.components.diagnosis.check(call.text("from"), call.text("to"), call.text("port"))
+    check_report = await call.components.diagnosis.check(
+        call.text_argument("from"), call.text_argument("to"), call.text_argument("port")
+    )
     return ApiReply(render_check(check_report), check_report)
 
 
 async def _get_support_bundle(call: ApiCall) -> ApiReply:
-    return ApiReply(value=await call.components.diagnosis.bundles.all_hosts())
+    return ApiReply(value=await call.components.diagnosis.support_bundles.collect_from_all_hosts())
 
 
 async def _get_metrics(call: ApiCall) -> ApiReply:
@@ -96,7 +98,7 @@ OPERATIONS = (
         "the path in both directions, as text or as JSON",
         openapi_tag="status",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
         fields=(
             ArgumentSpec("from", FieldType.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
             ArgumentSpec("to", FieldType.TEXT, _END, "web.weave.local", required=True),
@@ -111,7 +113,7 @@ OPERATIONS = (
         "findings, the most serious first, as text or as JSON",
         openapi_tag="status",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
         fields=(
             ArgumentSpec(
                 "from", FieldType.TEXT, f"{_END} If set, probes are sent; otherwise all hosts are checked.", "10.32.0.1"
@@ -128,7 +130,7 @@ OPERATIONS = (
         "reports, logs, kernel state and versions, by host and name of the file",
         openapi_tag="status",
         deadline_s=WAIT_DEADLINE_S,
-        may_wait=True,
+        may_wait_for_peers=True,
     ),
     Operation(
         "GET",

@@ -112,13 +112,15 @@ class _RouteHandler:
             path = decode_path_parameters(request.path_params)
             raw_body = body if operation.takes_raw_body else b""
             call = ApiCall(self.control, self.statistics.metrics, operation, path, values, raw_body)
-            deadline_s = float(call.number("timeout") or deadline_s)
+            deadline_s = float(call.int_argument("timeout") or deadline_s)
             with trio.fail_after(deadline_s):
                 reply = await (
-                    _run_until_disconnected(call, request.receive) if operation.may_wait else operation.handler(call)
+                    _run_until_disconnected(call, request.receive)
+                    if operation.may_wait_for_peers
+                    else operation.handler(call)
                 )
         except Exception as exc:  # noqa: BLE001 - the boundary: every error but cancellation becomes a response
-            return exception_to_response(exc, deadline_s, operation.action)
+            return exception_to_response(exc, deadline_s, operation.lowercase_summary)
         wants_json = "application/json" in request.headers.get("accept", "")
         return None if reply is None else reply.to_response(wants_json=wants_json)
 

@@ -46,7 +46,7 @@ def read_arguments(operation: Operation, query: bytes, content_type: str, body: 
         given[name] = value
     missing = [field.name for field in operation.all_fields if field.required and field.name not in given]
     if missing:
-        raise LocalError(f"cannot {operation.action}: the request needs {', '.join(missing)}")
+        raise LocalError(f"cannot {operation.lowercase_summary}: the request needs {', '.join(missing)}")
     return given
 
 

@@ -10,7 +10,7 @@ _BRACES = re.compile(r"{(\w+)}")
 _ERROR = {"$ref": "#/components/schemas/Error"}
 
 
-def build_document(operations: Iterable[Operation]) -> dict[str, object]:
+def build_openapi_document(operations: Iterable[Operation]) -> dict[str, object]:
     """Return the OpenAPI document."""
     paths: dict[str, dict[str, object]] = {}
     for operation in operations:
@@ -114,7 +114,7 @@ def _describe_request_body(operation: Operation) -> dict[str, object]:
 
 
 def _describe_responses(operation: Operation) -> dict[str, object]:
-    longer = f", or the `timeout` given, up to {MAX_WAIT_S} s" if operation.may_wait else ""
+    longer = f", or the `timeout` given, up to {MAX_WAIT_S} s" if operation.may_wait_for_peers else ""
     refusals = {
         "400": "The request is invalid.",
         "503": "The router, the host or its peers cannot do it now.",

@@ -61,7 +61,7 @@ class Operation:
     fields: tuple[ArgumentSpec, ...] = ()
     openapi_tag: str = ""
     deadline_s: float = DEFAULT_DEADLINE_S
-    may_wait: bool = False
+    may_wait_for_peers: bool = False
     """The operation may wait for other peers. It takes a `timeout`, and is cancelled when the client disconnects."""
     takes_raw_body: bool = False
     """The request body has no fields and is passed to the handler unchanged."""
@@ -71,10 +71,10 @@ class Operation:
     @property
     def all_fields(self) -> tuple[ArgumentSpec, ...]:
         """Return the arguments of this operation, plus `timeout` if the operation may block."""
-        return (*self.fields, TIMEOUT) if self.may_wait else self.fields
+        return (*self.fields, TIMEOUT) if self.may_wait_for_peers else self.fields
 
     @property
-    def action(self) -> str:
+    def lowercase_summary(self) -> str:
         """Return the operation's summary with a lowercase first letter, for error messages."""
         return self.summary[0].lower() + self.summary[1:]
 
@@ -102,13 +102,13 @@ class ApiCall:
         """Return the router's controllers."""
         return self.control.components
 
-    def text(self, name: str) -> str | None:
+    def text_argument(self, name: str) -> str | None:
         """Return a text argument of the request; None if it was not given."""
         value = self.arguments.get(name)
         assert value is None or isinstance(value, str)
         return value
 
-    def texts(self, name: str) -> tuple[str, ...]:
+    def list_argument(self, name: str) -> tuple[str, ...]:
         """Return a list argument of the request; empty if it was not given."""
         value = self.arguments.get(name, ())
         assert isinstance(value, tuple)
@@ -120,7 +120,7 @@ class ApiCall:
         assert isinstance(value, bool)
         return value
 
-    def number(self, name: str) -> int | None:
+    def int_argument(self, name: str) -> int | None:
         """Return an integer argument of the request; None if it was not given."""
         value = self.arguments.get(name)
         assert value is None or isinstance(value, int)

@@ -57,7 +57,7 @@ async def serve(
     """Serve the whole API on a unix socket until cancelled; signal readiness once clients can connect."""
     statistics = statistics or ApiStatistics()
     app = build_app(control, statistics, pages, features=features)
-    await serve_app(app, socket_path, statistics, control.components.cni.answer, task_status=task_status)
+    await serve_app(app, socket_path, statistics, control.components.cni.handle_request, task_status=task_status)
 
 
 async def serve_app(

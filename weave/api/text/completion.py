@@ -73,7 +73,7 @@ def endpoint_names(report: Report) -> list[str]:
     return sorted({*host_names(report), *dns_names(report), *service_names(report), *_container_names(report)})
 
 
-def is_known(argument: str, report: Report) -> bool:
+def is_known_endpoint(argument: str, report: Report) -> bool:
     """Return whether an argument is an IP address, a subnet, or a name or container ID prefix in the report."""
     return (
         parse_subnet_or_address(argument) is not None

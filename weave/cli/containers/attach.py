@@ -157,7 +157,7 @@ def attach(
         "labels": list(labels),
     }
     with explain_allocation_delay(router):
-        done = router.value("PUT", "attachment", target.owner_id, body=body)
+        done = router.request_json("PUT", "attachment", target.owner_id, body=body)
     if rewrite_hosts or extra_hosts:
         _rewrite_container_hosts(target, done, extra_hosts)
     print_addresses(done, as_json=as_json)
@@ -189,7 +189,7 @@ def _attach_secondary(
         "configuration": read_plugin_file(Path(plugin)),
         "capabilities": {key: value for key, value in capabilities.items() if value},
     }
-    return router.value("PUT", "extra", target.owner_id, query={"netns": str(target.netns)}, body=body)
+    return router.request_json("PUT", "extra", target.owner_id, query={"netns": str(target.netns)}, body=body)
 
 
 def _parse_address_requests(arguments: Sequence[str]) -> list[str]:
@@ -230,7 +230,7 @@ def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
     if interface is not None:
         query["interface"] = interface
     target = identify_container(words[-1])
-    removed = client().value("DELETE", "attachment", target.owner_id, query=query)
+    removed = client().request_json("DELETE", "attachment", target.owner_id, query=query)
     if target.netns is None and not _removed_addresses(removed):
         if as_json:
             print_addresses(removed, as_json=True)
@@ -267,7 +267,7 @@ def expose(words: Sequence[str], fqdn: str | None, without_masquerade: bool, as_
         "masquerade": not without_masquerade,
     }
     with explain_allocation_delay(router):
-        done = router.value("POST", "expose", body=body)
+        done = router.request_json("POST", "expose", body=body)
     print_addresses(done, as_json=as_json)
 
 
@@ -276,6 +276,6 @@ def expose(words: Sequence[str], fqdn: str | None, without_masquerade: bool, as_
 @with_output_options
 def hide(words: Sequence[str], as_json: bool) -> None:
     """Remove some or all of this host's addresses from the container network, and print the removed addresses."""
-    removed = client().value("DELETE", "expose", query={"addresses": _parse_address_requests(words)})
+    removed = client().request_json("DELETE", "expose", query={"addresses": _parse_address_requests(words)})
     what = f"{' '.join(words)} was not exposed" if words else "nothing was exposed"
     _print_removed_addresses(removed, f"{what} here; `weave ps weave:expose` lists exposed addresses", as_json=as_json)

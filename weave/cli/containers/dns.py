@@ -47,7 +47,7 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
         raise click.UsageError("the DNS name is missing; specify it with -h NAME")
     full = qualify_name(router, name)
     for address in addresses or _fetch_container_addresses(router, owner_id):
-        router.call("PUT", "name", owner_id, address, body={"fqdn": full})
+        router.request_or_raise("PUT", "name", owner_id, address, body={"fqdn": full})
 
 
 @dns.command(name="rm", epilog="Example: weave dns rm 192.0.2.9 -h printer.weave.local")
@@ -71,9 +71,9 @@ def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
     owner_id, addresses, _ = _parse_arguments(words, fqdn)
     query = {} if fqdn is None else {"fqdn": qualify_name(router, fqdn)}
     if not addresses:
-        router.call("DELETE", "name", owner_id, query=query)
+        router.request_or_raise("DELETE", "name", owner_id, query=query)
     for address in addresses:
-        router.call("DELETE", "name", owner_id, address, query=query)
+        router.request_or_raise("DELETE", "name", owner_id, address, query=query)
 
 
 @dns.command(name="lookup", epilog="Example: weave dns lookup c1")
@@ -83,7 +83,7 @@ def dns_lookup(name: str, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line. The weave domain is optional."""
     if not name.strip():
         raise click.UsageError("the DNS name must not be empty")
-    response = client().value("GET", "lookup", name)
+    response = client().request_json("GET", "lookup", name)
     if as_json:
         print_json(response)
         return
@@ -119,11 +119,11 @@ def parse_address_argument(argument: str) -> str:
 def _fetch_container_addresses(router: Client, owner_id: str) -> list[str]:
     """Return the addresses of a container's interfaces, or its IPAM allocations if it is not attached."""
     try:
-        attached = router.value("GET", "attachment", owner_id)
+        attached = router.request_json("GET", "attachment", owner_id)
     except Refused as error:
         if error.reason != "not-found":
             raise
-        attached = [router.value("GET", "ip", owner_id)]
+        attached = [router.request_json("GET", "ip", owner_id)]
     assert isinstance(attached, list)
     return [str(address).partition("/")[0] for attachment in attached for address in attachment["addresses"]]
 
@@ -136,8 +136,8 @@ def dns_args(as_json: bool) -> None:
     If the bridge has no address yet, the router allocates one.
     """
     router = client()
-    address = router.call("POST", "dns-address").text.strip()
-    domain = router.call("GET", "domain").text.strip().rstrip(".")
+    address = router.request_or_raise("POST", "dns-address").text.strip()
+    domain = router.request_or_raise("GET", "domain").text.strip().rstrip(".")
     if as_json:
         print_json({"address": address, "domain": domain})
     else:
@@ -146,4 +146,4 @@ def dns_args(as_json: bool) -> None:
 
 def qualify_name(router: Client, name: str) -> str:
     """Append the router's DNS domain to a single-label name."""
-    return name if "." in name else f"{name}.{router.call('GET', 'domain').text.strip()}"
+    return name if "." in name else f"{name}.{router.request_or_raise('GET', 'domain').text.strip()}"

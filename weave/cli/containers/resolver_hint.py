@@ -35,7 +35,7 @@ def warn_without_weave_dns(router: Client, target: ResolvedContainer) -> None:
     servers = read_name_servers(target)
     if servers is None:
         return
-    attachments, report = router.value("GET", "attachments"), router.value("GET", "report")
+    attachments, report = router.request_json("GET", "attachments"), router.request_json("GET", "report")
     assert isinstance(attachments, list)
     assert isinstance(report, dict)
     networks = [row.get("runtime_network") or "" for row in attachments if row["container"] == target.owner_id]

@@ -179,14 +179,14 @@ def _run_check(source: str | None, destination: str | None, port: str | None) ->
     if why is not None:
         return check_without_router(why)
     if source is None or destination is None:
-        return upgrade_legacy_check_report(client().value("GET", "check"))
+        return upgrade_legacy_check_report(client().request_json("GET", "check"))
     return upgrade_legacy_check_report(request_trace_or_check("check", source, destination, port))
 
 
 def _save_support_bundle(path: Path, report: CheckReport) -> None:
     """Write a support bundle with the files of all hosts, or only of this host if the router does not respond."""
     if report["Hosts"]:
-        hosts = cast("dict[str, dict[str, str]]", client().value("GET", "bundle"))
+        hosts = cast("dict[str, dict[str, str]]", client().request_json("GET", "bundle"))
     else:
         from weave.features.diagnosis.gather.bundle import collect_bundle_files
 

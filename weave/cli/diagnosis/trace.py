@@ -84,7 +84,7 @@ def resolve_endpoint_addresses(source: str, destination: str) -> tuple[str, str]
 
 def _call_trace_api(operation: str, source: str, destination: str, port: str | None) -> "TraceReport":
     query = {"from": source, "to": destination, **({"port": port} if port else {})}
-    return cast("TraceReport", client().value("GET", operation, query=query))
+    return cast("TraceReport", client().request_json("GET", operation, query=query))
 
 
 def _name_to_container_id(arg: str) -> str:

@@ -86,7 +86,7 @@ def restart() -> None:
     """Restart the service, and wait until the router is ready. Container traffic continues."""
     if start_command(client().socket_path) != SERVICE:
         raise LocalError("this router is not a systemd service; run `weave stop`, then `weave launch` with its options")
-    if files.service_state() != "active" and _is_router_running():
+    if files.systemd_service_state() != "active" and _is_router_running():
         raise LocalError(f"the running router was not started by the service; run `weave stop`, then `{SERVICE}`")
     _restart_service()
 
@@ -175,7 +175,7 @@ def _validate_options(root: Path, text: str) -> None:
 
 def _restart_or_roll_back(previous_text: str) -> None:
     """Restart the service if it is running. If a working router does not start again, roll back the options file."""
-    state = files.service_state() if files.has_systemd(HOST_ROOT) else None
+    state = files.systemd_service_state() if files.has_systemd(HOST_ROOT) else None
     if state is None:
         launch = " ".join(["weave launch", *files.router_arguments(HOST_ROOT)])
         click.echo(f"this host has no systemd; to apply the change, run `weave stop`, then `{launch}`")

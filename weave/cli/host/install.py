@@ -160,7 +160,7 @@ def _command_name(package: "Package", root: Path) -> str:
 def _connect_running_router(peers: Sequence[str]) -> None:
     """Connect the running router to the peers, because the router reads the options file only at startup."""
     try:
-        Client().call("POST", "connect", body={"peer": list(peers), "replace": False})
+        Client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": False})
     except Unreachable:
         return
     click.echo(f"the running router is connecting to {', '.join(peers)}")
@@ -222,7 +222,7 @@ def validate_peer_arguments(peers: Sequence[str], invite: str = "weave invite") 
                 "a token on the command line is visible to other users in the process list and the shell "
                 f"history: run `{invite}` again, and enter the new token at the prompt"
             )
-        joining.check_host(peer)
+        joining.check_peer_address(peer)
 
 
 def read_invitation_token(host: str, invite: str = "weave invite") -> str:

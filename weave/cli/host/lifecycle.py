@@ -246,7 +246,7 @@ def stop() -> None:
 def _stop_router(*, wipe: bool) -> None:
     api = client()
     pid = api.server_pid()
-    api.call("POST", "stop", body={"wipe": wipe})
+    api.request_or_raise("POST", "stop", body={"wipe": wipe})
     deadline = time.monotonic() + END_DEADLINE_S
     while time.monotonic() < deadline:
         if _fetch_status_code(api) is None and not _is_running(pid):
@@ -290,7 +290,7 @@ def reset(force: bool, **options: str | None) -> None:
         )
     try:
         _remove_docker_networks(force=force)
-        client().call("DELETE", "peer")
+        client().request_or_raise("DELETE", "peer")
     except Refused as error:
         if not force and error.reason != "off":
             raise
@@ -317,7 +317,9 @@ def _remove_docker_networks(*, force: bool) -> None:
     from weave.api.networks import REMOVAL_DEADLINE_S
 
     try:
-        removed = client().call("DELETE", "networks", body={"force": force}, timeout_s=REMOVAL_DEADLINE_S).text
+        removed = (
+            client().request_or_raise("DELETE", "networks", body={"force": force}, timeout_s=REMOVAL_DEADLINE_S).text
+        )
     except Refused as error:
         if error.status == 404:  # an older router
             return
@@ -332,7 +334,7 @@ def _warn_of_docker_networks(settings: Settings) -> None:
     if settings.docker_socket is None or "docker0" not in (name for _, name in socket.if_nameindex()):
         return  # in a lab, the socket may belong to the Docker daemon of another network namespace
     try:
-        listed = Client(settings.docker_socket).value("GET", "networks", timeout_s=RESPONSE_TIMEOUT_S)
+        listed = Client(settings.docker_socket).request_json("GET", "networks", timeout_s=RESPONSE_TIMEOUT_S)
     except WeaveError:  # Docker is not running
         return
     names = " ".join(

@@ -22,7 +22,7 @@ def connect(peers: Sequence[str], replace: bool) -> None:
     """Add peers (host or host:port) to connect to."""
     if not peers and not replace:
         raise click.UsageError("specify at least one peer, or use --replace to remove all stored peers")
-    client().call("POST", "connect", body={"peer": list(peers), "replace": replace})
+    client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": replace})
 
 
 @click.command(epilog="Example: weave invite | ssh host2 weave join host1")
@@ -32,7 +32,7 @@ def invite(as_json: bool) -> None:
 
     The token is a secret. It works once, and expires in 10 minutes.
     """
-    invitation = client().value("POST", "invite")
+    invitation = client().request_json("POST", "invite")
     assert isinstance(invitation, dict)
     if as_json:
         print_json(invitation)
@@ -55,7 +55,7 @@ def forget(peers: Sequence[str]) -> None:
     """Stop connecting to peers. Established connections are kept."""
     router = client()
     before = router.report()["Router"]["Targets"]
-    router.call("POST", "forget", body={"peer": list(peers)})
+    router.request_or_raise("POST", "forget", body={"peer": list(peers)})
     if router.report()["Router"]["Targets"] == before:
         raise LocalError(
             f"{', '.join(peers)} is not a configured peer; `weave status targets` lists all configured peers"
@@ -73,7 +73,7 @@ def rmpeer(peers: Sequence[str], as_json: bool) -> None:
     done: list[object] = []
     for peer in peers:
         try:
-            response = client().value("DELETE", "peer", peer)
+            response = client().request_json("DELETE", "peer", peer)
         except Refused as exc:
             errors.append(exc)
             continue
@@ -103,7 +103,7 @@ def _wait_for_ipam(deadline: float | None, timeout: int | None) -> None:
         left = PRIME_ROUND_S if deadline is None else min(PRIME_ROUND_S, round(deadline - time.monotonic()))
         wait = max(1, left)
         try:
-            client().call("GET", "ring", query={"timeout": str(wait)}, timeout_s=wait + 10)
+            client().request_or_raise("GET", "ring", query={"timeout": str(wait)}, timeout_s=wait + 10)
         except Refused as exc:
             if exc.reason != "deadline":
                 raise

@@ -72,7 +72,7 @@ def revoke(
 
 
 def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
-    return cast("RevocationReport", client().value("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S))
+    return cast("RevocationReport", client().request_json("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S))
 
 
 def _batch_peer_names(hosts: Sequence["RevocationHost"]) -> list[str]:
@@ -95,7 +95,7 @@ def _confirm_revocation(plan: str) -> None:
 @with_output_options
 def password(as_json: bool) -> None:
     """Print the password that this router uses. After `weave revoke`, it differs from the configured password."""
-    secret = client().call("GET", "password", accept="text/plain").text
+    secret = client().request_or_raise("GET", "password", accept="text/plain").text
     if as_json:
         print_json({"password": secret})
     else:
@@ -112,9 +112,9 @@ def invitations() -> None:
 def list_invitations(as_json: bool) -> None:
     """List the invitations of this host that are neither used nor expired, the oldest first."""
     if as_json:
-        print_json(client().value("GET", "invite"))
+        print_json(client().request_json("GET", "invite"))
         return
-    click.echo(client().call("GET", "invite", accept="text/plain").text, nl=False)
+    click.echo(client().request_or_raise("GET", "invite", accept="text/plain").text, nl=False)
 
 
 @invitations.command(epilog="Example: weave invitations rm 5f2c9a01")
@@ -125,6 +125,6 @@ def rm(ids: Sequence[str], revoke_all: bool) -> None:
     if bool(ids) == revoke_all:
         raise click.UsageError("specify either the IDs that `weave invitations ls` prints, or --all")
     if revoke_all:
-        client().call("DELETE", "invite")
+        client().request_or_raise("DELETE", "invite")
     for id_ in ids:
-        client().call("DELETE", "invite", id_)
+        client().request_or_raise("DELETE", "invite", id_)

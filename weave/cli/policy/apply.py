@@ -210,7 +210,7 @@ def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
     """Return the connections that were denied in the last `since_s` seconds; empty while the router restarts."""
     query = {"denied": "true", "since": str(int(since_s) + 1)}
     try:
-        flows_report = cast("FlowsReport", client().value("GET", "flows", query=query))
+        flows_report = cast("FlowsReport", client().request_json("GET", "flows", query=query))
     except (Unreachable, Refused):
         return []
     return [flow for flow in flows_report["Flows"] if flow["SecondsAgo"] <= since_s]

@@ -47,7 +47,7 @@ def resolve_joined_cluster_name(argument: str, *, prefers_ipv6: bool) -> str:
     if is_address(argument) or "/" in argument or not (clusters := (report := client().report()).get("Clusters")):
         return argument
     try:
-        addresses = cast("dict[str, list[str]]", client().value("GET", "lookup", argument))["addresses"]
+        addresses = cast("dict[str, list[str]]", client().request_json("GET", "lookup", argument))["addresses"]
     except Refused as exc:
         if joined_cluster_of(report, argument):
             raise LocalError(diagnose_name(report, argument).messages[0]) from exc
@@ -55,7 +55,7 @@ def resolve_joined_cluster_name(argument: str, *, prefers_ipv6: bool) -> str:
     address = min(addresses, key=lambda text: (":" in text) != prefers_ipv6)
     if find_joined_cluster(clusters, ip_address(address)):
         return address
-    for service in cast("ServiceImportListReport", client().value("GET", "imports"))["Services"]:
+    for service in cast("ServiceImportListReport", client().request_json("GET", "imports"))["Services"]:
         if address in service["Addresses"]:
             raise LocalError(
                 f"{argument} is the imported service {service['Name']}, and policy applies to its backends; "
@@ -101,7 +101,7 @@ def _find_service(services: "Sequence[ServiceReport]", argument: str) -> "Servic
 def _fetch_services() -> "list[ServiceReport]":
     """Return all services; empty if no router runs, or if the router is too old to have services."""
     try:
-        return cast("list[ServiceReport]", client().value("GET", "service"))
+        return cast("list[ServiceReport]", client().request_json("GET", "service"))
     except Unreachable:
         return []
     except Refused as error:

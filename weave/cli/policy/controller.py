@@ -32,7 +32,7 @@ def require_running(path: str, advice: str) -> None:
 def query_controller(path: str, *arguments: str, **query: str) -> dict[str, object]:
     """Send a GET request to the policy controller (weave-npc), and return the response."""
     require_running(path, "give its socket with --npc-socket before the subcommand")
-    response = Client(path).value("GET", "policy", *arguments, query=query)
+    response = Client(path).request_json("GET", "policy", *arguments, query=query)
     if not isinstance(response, dict):
         raise RemoteError(
             f"weave-npc at {path} sent an unexpected response; restart weave-npc, so that it runs the "

@@ -35,7 +35,7 @@ def read_flow_history(since: str) -> CollectedFlows:
     from weave.npc.endpoints import read_endpoints
 
     since_s = parse_duration(since)
-    _, endpoints = read_endpoints(client().value("GET", "endpoints"))
+    _, endpoints = read_endpoints(client().request_json("GET", "endpoints"))
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
     flows_report = _query_flows(since_s)
     flows, left_out = (
@@ -92,4 +92,4 @@ def _bisect_client_subnet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
 
 def _query_flows(since_s: int, clients: "IPNetwork | None" = None) -> "FlowsReport":
     query = {"since": str(since_s), **({} if clients is None else {"from": str(clients)})}
-    return cast("FlowsReport", client().value("GET", "flows", query=query))
+    return cast("FlowsReport", client().request_json("GET", "flows", query=query))

@@ -243,7 +243,7 @@ def _fetch_endpoints(*, is_needed: bool) -> object:
     from weave.cli.common import client
 
     try:
-        return client().value("GET", "endpoints")
+        return client().request_json("GET", "endpoints")
     except (Refused, Unreachable) as exc:
         if is_needed:
             raise LocalError(f"the manifests define no pods, and the router cannot list its containers: {exc}") from exc

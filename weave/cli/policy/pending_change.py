@@ -82,7 +82,7 @@ class PendingPolicyChange:
                 return
 
     def _request_change_report(self, method: str) -> PolicyChangeReport:
-        report = self._router.value(method, "policy", "change", self._name, timeout_s=RESPONSE_TIMEOUT_S)
+        report = self._router.request_json(method, "policy", "change", self._name, timeout_s=RESPONSE_TIMEOUT_S)
         return cast(PolicyChangeReport, report)
 
 
@@ -91,5 +91,7 @@ def start_policy_change(
 ) -> PendingPolicyChange:
     """Ask the router to apply new policies; return the object that confirms or rolls back this change."""
     body = encode_change(PolicyChange(contents, watch_s + CONFIRM_S, access))
-    response = cast(dict[str, str], router.value("PUT", "policy", "change", body=body, timeout_s=RESPONSE_TIMEOUT_S))
+    response = cast(
+        dict[str, str], router.request_json("PUT", "policy", "change", body=body, timeout_s=RESPONSE_TIMEOUT_S)
+    )
     return PendingPolicyChange(router, response["Change"])

@@ -207,7 +207,7 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
     if all_hosts:
         _print_all_containers(containers, as_json=as_json)
         return
-    attached = client().value("GET", "attachments")
+    attached = client().request_json("GET", "attachments")
     assert isinstance(attached, list)
     state = client().report()
     rows = [_host_bridge_row(state), *attached, *secondary_interfaces()]

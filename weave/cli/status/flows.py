@@ -89,7 +89,7 @@ def _fetch_flows(query: dict[str, str]) -> "FlowsReport":
     """Fetch the flows that match a query. The router does not know workloads, so this function filters by them."""
     addresses = {name: _workload_addresses(value) for name, value in query.items() if name in ("from", "to")}
     router_query = {name: value for name, value in query.items() if not addresses.get(name)}
-    report = cast("FlowsReport", client().value("GET", "flows", query=router_query))
+    report = cast("FlowsReport", client().request_json("GET", "flows", query=router_query))
     clients = addresses.get("from")
     servers = addresses.get("to")
     report["Flows"] = [
@@ -102,11 +102,11 @@ def _fetch_flows(query: dict[str, str]) -> "FlowsReport":
 
 def _workload_addresses(name: str) -> set[str]:
     """Return the IPs of the workload `name`; empty if there is none, or if the router can resolve the name."""
-    from weave.api.text.completion import is_known
+    from weave.api.text.completion import is_known_endpoint
     from weave.api.workloads import endpoint_ips, find_endpoints
 
     report = client().report()
-    endpoints = [] if is_known(name, report) else find_endpoints(report, name)
+    endpoints = [] if is_known_endpoint(name, report) else find_endpoints(report, name)
     return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
 
@@ -124,11 +124,11 @@ def _render_by_workload(flows_report: "FlowsReport") -> str:
 
 def _require_known_endpoints(arguments: "Sequence[str]") -> None:
     """Raise `LocalError` if a filter matches no known endpoint, because the filter is probably mistyped."""
-    from weave.api.text.completion import endpoint_names, is_known
+    from weave.api.text.completion import endpoint_names, is_known_endpoint
 
     report = client().report()
     for word in arguments:
-        if not is_known(word, report) and not _workload_addresses(word):
+        if not is_known_endpoint(word, report) and not _workload_addresses(word):
             raise LocalError(
                 f"no container, service or host is called {word!r}{suggest_similar_name(word, endpoint_names(report))}"
             )

@@ -15,6 +15,6 @@ def network() -> None:
 def list_networks(as_json: bool) -> None:
     """List the Docker and Podman networks of all hosts, with their subnets and hosts."""
     if as_json:
-        print_json(client().value("GET", "networks"))
+        print_json(client().request_json("GET", "networks"))
     else:
-        click.echo(client().call("GET", "networks").text, nl=False)
+        click.echo(client().request_or_raise("GET", "networks").text, nl=False)

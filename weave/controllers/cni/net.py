@@ -32,7 +32,7 @@ from weave.controllers.containers.rollback import rollback_on_error
 from weave.dns.labels import qualify_name
 from weave.errors import LocalError, WeaveError
 from weave.logs import fields
-from weave.net import Datapath, Limit
+from weave.net import BandwidthLimit, Datapath
 
 log = logging.getLogger("weave.cni")
 
@@ -190,7 +190,7 @@ class WeaveNetPlugin:
             container=call.container,
             netns=Path(call.netns),
             interface=call.interface,
-            requests=tuple(requests),
+            address_requests=tuple(requests),
             fqdns=dns_names_to_register(call, self._host),
             mac=plan.requested_mac(call),
             mtu=conf.mtu,
@@ -286,5 +286,5 @@ def _result_to_address_requests(delegated: CniResult) -> tuple[AddressRequest, .
     return tuple(SpecificAddress(address.interface) for address in delegated.addresses)
 
 
-def _to_bandwidth_limit(rate: RateLimitConf) -> Limit:
-    return Limit(rate.rate_bps // BITS, rate.burst // BITS)
+def _to_bandwidth_limit(rate: RateLimitConf) -> BandwidthLimit:
+    return BandwidthLimit(rate.rate_bps // BITS, rate.burst_bits // BITS)

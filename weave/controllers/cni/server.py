@@ -71,7 +71,7 @@ class CniServer:
     logged_unknown_keys: set[str] = field(default_factory=set)
     """The unknown `ipam` keys that have been logged, so that each warning appears once."""
 
-    async def answer(self, plugin: str, body: bytes) -> Answer:
+    async def handle_request(self, plugin: str, body: bytes) -> Answer:
         """Process a CNI request; return the exit status and the output for the plugin executable."""
         version = OLDEST
         try:

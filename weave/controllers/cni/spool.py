@@ -65,7 +65,7 @@ class CniDelSpool:
         """Replay every queued CNI DEL request. A failed request stays queued for a retry."""
         for path, plugin in list(self._queued_files()):
             body = _read_del_request(path)
-            status, output = await server.answer(plugin, body) if body is not None else (0, "")
+            status, output = await server.handle_request(plugin, body) if body is not None else (0, "")
             if status == 0:
                 path.unlink(missing_ok=True)
                 log.info("processed a queued CNI DEL", extra=fields(file=path.name))

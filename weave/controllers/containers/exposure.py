@@ -203,7 +203,7 @@ class HostExposure:
             if names:
                 undo.push_async_callback(self._remove_names, names)
                 await self._store.commit(names)
-                self._name_registrar.publish(names)
+                self._name_registrar.publish_stored_changes(names)
             self.publish_bridge_addresses()
         return addresses
 
@@ -241,7 +241,7 @@ class HostExposure:
     async def _remove_names(self, names: Sequence[Change]) -> None:
         gone = self._name_registrar.withdrawal_rows(names)
         await self._store.commit(gone)
-        self._name_registrar.publish(gone)
+        self._name_registrar.publish_stored_changes(gone)
 
     async def _store_address(self, exposed: _ExposedAddress) -> None:
         self._exposed[exposed.address] = exposed

@@ -192,7 +192,7 @@ class Containers:
             undo.callback(self._roll_back_endpoint_gossip, attachment, before, names)
             self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
             self._attached[attachment_key(attachment)] = attachment
-            self._name_registrar.publish(names)
+            self._name_registrar.publish_stored_changes(names)
             await self._admission.wait_for_policy(attachment.container, [address.ip for address in addresses])
             await self.on_attached(attachment)
         if before is None or before.addresses != attachment.addresses:
@@ -234,7 +234,7 @@ class Containers:
         """Reserve the requested addresses. Newly reserved addresses are released if a later step fails."""
         owner_id = owner_id_of(spec.container, spec.interface)
         known = {*self._address_manager.lookup(owner_id, None), *(() if existing is None else existing.addresses)}
-        requests = self._address_manager.expand_default_subnet(spec.requests)
+        requests = self._address_manager.expand_default_subnet(spec.address_requests)
         refuse_prefix_length_mismatch(requests, known)
         reserved = []
         for request in requests:
@@ -328,7 +328,7 @@ class Containers:
         self, attachment: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
-        self._name_registrar.publish(self._name_registrar.withdrawal_rows(names))
+        self._name_registrar.publish_stored_changes(self._name_registrar.withdrawal_rows(names))
         if existing is None:
             self._attached.pop(attachment_key(attachment), None)
             self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
@@ -434,7 +434,7 @@ class Containers:
                 container, None if is_last else [address.ip for address in attachment.addresses]
             )
             await self._records.delete(attachment, names)
-            self._name_registrar.publish(names)
+            self._name_registrar.publish_stored_changes(names)
             self._attached.pop((container, interface), None)
 
     async def _remove_unrecorded_attachments(self, container: str, interface: str | None) -> None:

@@ -86,7 +86,7 @@ class NameRegistrar:
         changes = self.registration_rows(container, [fqdn], [address])
         if changes:
             await self._store.commit(changes)
-            self.publish(changes)
+            self.publish_stored_changes(changes)
 
     def validate_name(self, fqdn: str) -> None:
         """Raise `LocalError` if a name cannot be registered."""
@@ -100,8 +100,8 @@ class NameRegistrar:
     def registration_rows(self, container: str, fqdns: Sequence[str], addresses: Sequence[IPAddress]) -> list[Change]:
         """Return the state file rows that register each DNS name with each address.
 
-        The caller stores the rows, then calls `publish`. Existing registrations are omitted, so that a rollback does
-        not remove them.
+        The caller stores the rows, then calls `publish_stored_changes`. Existing registrations are omitted, so that a
+        rollback does not remove them.
         """
         rows = [self.record_store.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
         for key, value in rows:
@@ -111,7 +111,7 @@ class NameRegistrar:
     def container_removal_rows(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
         """Return the state file changes that delete a container's DNS names for `addresses` (None: all addresses).
 
-        The caller stores the changes, then calls `publish`.
+        The caller stores the changes, then calls `publish_stored_changes`.
         """
         if self._record_store is None:
             return []
@@ -123,10 +123,13 @@ class NameRegistrar:
         return [Delete(TABLE, key) for keys in keys for key in keys]
 
     def withdrawal_rows(self, registered: Sequence[Change]) -> list[Change]:
-        """Return the state file changes that delete these DNS names. The caller stores them, then calls `publish`."""
+        """Return the state file changes that delete these DNS names.
+
+        The caller stores them, then calls `publish_stored_changes`.
+        """
         return [Delete(row.table, row.key) for row in registered]
 
-    def publish(self, changes: Sequence[Change]) -> None:
+    def publish_stored_changes(self, changes: Sequence[Change]) -> None:
         """Apply DNS name changes that are already in the state file to the DNS record store, and gossip them."""
         for change in changes:
             self._publish(change.key, change.value if isinstance(change, Put) else None)

@@ -141,7 +141,7 @@ class ContainerRecovery:
         )
         names = self._name_registration_rows(attachment)
         await self._records.store_and_gossip(attachment, names)
-        self._name_registrar.publish(names)
+        self._name_registrar.publish_stored_changes(names)
         claims = tuple(address for address in unclaimed if address not in stolen)
         self._orphans.append(replace(attachment, addresses=claims))
 

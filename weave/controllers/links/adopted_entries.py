@@ -82,7 +82,7 @@ class AdoptedFdbEntries:
         """Return the time at which the next forwarding entries of the previous router process expire."""
         return min((self._expires_at[destination] for destination in self._entries), default=float("inf"))
 
-    def remotes(self, announced: Iterable[Remote]) -> list[Remote]:
+    def remote_vteps(self, announced: Iterable[Remote]) -> list[Remote]:
         """Return the hosts in `announced`, plus those to which the previous router process's FDB entries point."""
         result = list(announced)
         known_vteps = {remote.vtep for remote in result}

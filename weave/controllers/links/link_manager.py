@@ -291,7 +291,7 @@ class LinkManager:
         self._prune_adopted_entries()
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
-        remotes = self._adopted.remotes(named)
+        remotes = self._adopted.remote_vteps(named)
         endpoints = self._add_joined_cluster_endpoints(self.endpoints())
         if self._adopted:
             endpoints = (*endpoints, *self._adopted.endpoints(named, self._is_mac_or_ip_announced))
@@ -414,7 +414,7 @@ class LinkManager:
         }
         for helper in self._standby.choose_relays(cut_off, able, now):
             self._mesh.send(helper, STANDBY_KIND, b"")
-        return self._standby.peers(now)
+        return self._standby.relays_and_clients(now)
 
     def accept_standby_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
@@ -602,7 +602,7 @@ class LinkManager:
                 PeerUnderlay(
                     name=peer.name,
                     nickname=peer.nickname,
-                    connected_from=host,
+                    control_connection_address=host,
                     advertised_addresses=advertised,
                     has_password=bool(peer.features.get(ENCRYPTED)),
                     supports_sleeve=bool(peer.features.get(CAN_SLEEVE)),

@@ -85,7 +85,7 @@ class MultiClusterMeshView:
 
     def addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""
-        return self._mesh.core.addresses()
+        return self._mesh.core.underlay_addresses()
 
     def advertise(self, addresses: Sequence[str]) -> None:
         """Publish this peer's underlay addresses in the local cluster's mesh and in the inter-cluster mesh, if any."""

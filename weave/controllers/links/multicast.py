@@ -32,7 +32,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.names import PeerName
-from weave.net import Datapath, Mac, Membership, Receivers, is_pruned
+from weave.net import Datapath, Mac, MulticastMembership, Receivers, is_pruned
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError, pack
 
@@ -63,13 +63,13 @@ class GroupMembershipTable:
     """Decides which hosts receive the frames of each multicast group. No I/O."""
 
     def __init__(self) -> None:
-        self.local = Membership(frozenset(), everything=False)
+        self.local = MulticastMembership(frozenset(), everything=False)
         self._members: dict[PeerName, set[bytes]] = {}
         self._reporting_since: dict[PeerName, float] = {}
         self._known_since: dict[Mac, float] = {}
         self._deadline = inf
 
-    def set_local_groups(self, membership: Membership) -> None:
+    def set_local_groups(self, membership: MulticastMembership) -> None:
         """Set the groups that this host's containers have joined."""
         self.local = membership
 

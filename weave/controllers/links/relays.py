@@ -55,7 +55,7 @@ class StandbyRelaySessions:
         self._requested |= fresh
         return sorted(fresh)
 
-    def peers(self, now: float) -> frozenset[PeerName]:
+    def relays_and_clients(self, now: float) -> frozenset[PeerName]:
         """Return the relays that this host has chosen, and the peers that have asked this host to be their relay."""
         self._clients = {client: until for client, until in self._clients.items() if until > now}
         return self._relays | self._clients.keys()

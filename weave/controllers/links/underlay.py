@@ -24,7 +24,7 @@ class PeerUnderlay:
 
     name: PeerName
     nickname: str
-    connected_from: IPAddress | None
+    control_connection_address: IPAddress | None
     """Remote address of the control connection, which is the most reliable source; None without a connection."""
     advertised_addresses: tuple[IPAddress, ...]
     has_password: bool
@@ -81,7 +81,7 @@ def decide_link(
     The choice depends on the passwords, trusted subnets and capabilities of both hosts.
     """
     address = (
-        peer.connected_from
+        peer.control_connection_address
         or peer.verified_address
         or _first_address_of_shared_family(peer.advertised_addresses, own_addresses)
     )
@@ -142,7 +142,7 @@ def sleeve_addresses(
 
 def is_behind_nat(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
     """Return whether there is NAT between the hosts: one host's observed source IP is not among its own IPs."""
-    return _is_translated_address(peer.connected_from, peer.advertised_addresses) or _is_translated_address(
+    return _is_translated_address(peer.control_connection_address, peer.advertised_addresses) or _is_translated_address(
         peer.observed_address, own_addresses
     )
 
@@ -186,7 +186,7 @@ def _untrusted_reason(
         they_trust = any(is_in_subnets(own, peer.trusted_subnets) for own in own_addresses)
     if not they_trust:
         return "a password is set and this host's address is not in --trusted-subnets of that peer"
-    if address not in (peer.connected_from, peer.verified_address):
+    if address not in (peer.control_connection_address, peer.verified_address):
         return f"a password is set and that peer has not proved that it is at {address}"
     return None
 

@@ -55,27 +55,29 @@ class RecentlyReachablePeers:
 
     def __init__(self) -> None:
         self.reachable: frozenset[PeerName] = frozenset()
-        self._lost: dict[PeerName, float] = {}
-        self._returned: dict[PeerName, float] = {}
+        self._unreachable_since: dict[PeerName, float] = {}
+        self._reconnected_at: dict[PeerName, float] = {}
 
     def update(self, reachable: frozenset[PeerName], now: float) -> frozenset[PeerName]:
         """Set the reachable peers; return the peers that became unreachable within the last `RESTART_S`."""
-        self._lost.update(dict.fromkeys(self.reachable - reachable, now))
-        self._returned.update(dict.fromkeys(reachable & self._lost.keys(), now))
-        self._lost = {
-            peer: since for peer, since in self._lost.items() if peer not in reachable and now < since + RESTART_S
+        self._unreachable_since.update(dict.fromkeys(self.reachable - reachable, now))
+        self._reconnected_at.update(dict.fromkeys(reachable & self._unreachable_since.keys(), now))
+        self._unreachable_since = {
+            peer: since
+            for peer, since in self._unreachable_since.items()
+            if peer not in reachable and now < since + RESTART_S
         }
         self.reachable = reachable
-        return frozenset(self._lost)
+        return frozenset(self._unreachable_since)
 
     def reconnected_peers(self, now: float) -> frozenset[PeerName]:
         """Return the peers that have just reconnected and may not have synced all DNS records yet."""
-        self._returned = {peer: since for peer, since in self._returned.items() if now < since + RETURNED_S}
-        return frozenset(self._returned)
+        self._reconnected_at = {peer: since for peer, since in self._reconnected_at.items() if now < since + RETURNED_S}
+        return frozenset(self._reconnected_at)
 
-    def deadline(self, now: float) -> float:
+    def next_expiry_time(self, now: float) -> float:
         """Return the time at which the next unreachable peer stops counting as recently reachable."""
-        return min((since + RESTART_S for since in self._lost.values()), default=now + RESTART_S)
+        return min((since + RESTART_S for since in self._unreachable_since.values()), default=now + RESTART_S)
 
 
 class DnsServerController:
@@ -99,15 +101,15 @@ class DnsServerController:
                 listen_port=LISTEN_PORT,
             ),
         )
-        self._port = DnsPortRewriter()
-        self._port.table.on_applied.subscribe(lambda: self.server.set_port_redirected(True))
-        self._port.table.on_diverged.subscribe(lambda: self.server.set_port_redirected(False))
+        self._port_rewriter = DnsPortRewriter()
+        self._port_rewriter.table.on_applied.subscribe(lambda: self.server.set_port_redirected(True))
+        self._port_rewriter.table.on_diverged.subscribe(lambda: self.server.set_port_redirected(False))
         self._record_store = record_store
-        self._kernel = DnsAddresses(settings.bridge, settings.dns_addresses)
+        self._dns_addresses = DnsAddresses(settings.bridge, settings.dns_addresses)
         self._mesh = mesh
         self._local_peer = local_peer
         self._endpoints = endpoints
-        self._recent = RecentlyReachablePeers()
+        self._recent_peers = RecentlyReachablePeers()
         self._restarting_peers: set[PeerName] = set()
         self._bridge_addresses: tuple[IPAddress, ...] = ()
         """Addresses of the bridge, without the shared ones."""
@@ -137,24 +139,26 @@ class DnsServerController:
 
     def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
-        self._restarting_peers -= peers - self._recent.reachable  # these peers are back
-        recent = self._recent.update(peers, trio.current_time())
-        self._record_store.reachable(peers, recent if self._kernel.addresses else recent & self._restarting_peers)
+        self._restarting_peers -= peers - self._recent_peers.reachable  # these peers are back
+        recent = self._recent_peers.update(peers, trio.current_time())
+        self._record_store.reachable(
+            peers, recent if self._dns_addresses.addresses else recent & self._restarting_peers
+        )
         self._stale.set()
 
     def announce_restart(self) -> None:
         """Make other hosts resolve the names of this host for `RESTART_S` after its router has stopped."""
-        for peer in sorted(self._recent.reachable - {self._local_peer}):
+        for peer in sorted(self._recent_peers.reachable - {self._local_peer}):
             self._mesh.send(peer, RESTART_MESSAGE, b"")
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the DNS server until cancelled."""
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._port.run)
+            await nursery.start(self._port_rewriter.run)
             await nursery.start(self.server.run)
             nursery.start_soon(self._expire_recent_peers)
-            if self._kernel.addresses:
-                nursery.start_soon(self._kernel.table.run)
+            if self._dns_addresses.addresses:
+                nursery.start_soon(self._dns_addresses.table.run)
                 nursery.start_soon(self._serve_dns_addresses_after_sync)
             task_status.started()
 
@@ -164,29 +168,31 @@ class DnsServerController:
         while True:
             self._stale = trio.Event()
             try:
-                await self._kernel.reconcile(self._remote_dns_servers())
+                await self._dns_addresses.reconcile(self._remote_dns_servers())
                 self._update_listen_addresses()
             except EnvironmentFailure as exc:
                 log.warning("cannot serve DNS at the --dns-address IPs; trying again", extra=fields(reason=exc))
-            with trio.move_on_after(RETURNED_S if self._recent.reconnected_peers(trio.current_time()) else RESYNC_S):
+            with trio.move_on_after(
+                RETURNED_S if self._recent_peers.reconnected_peers(trio.current_time()) else RESYNC_S
+            ):
                 await self._stale.wait()
             await trio.sleep(DEBOUNCE_S)
 
     def _update_listen_addresses(self) -> None:
-        shared = self._kernel.addresses if self._synced.is_set() else ()
-        self._port.set_addresses((*self._bridge_addresses, *shared))
+        shared = self._dns_addresses.addresses if self._synced.is_set() else ()
+        self._port_rewriter.set_addresses((*self._bridge_addresses, *shared))
         self.server.listen(self._bridge_addresses, shared=shared)
 
     async def _expire_recent_peers(self) -> None:
         while True:
-            await trio.sleep_until(self._recent.deadline(trio.current_time()))
-            self.set_reachable_peers(self._recent.reachable)
+            await trio.sleep_until(self._recent_peers.next_expiry_time(trio.current_time()))
+            self.set_reachable_peers(self._recent_peers.reachable)
 
     def _remote_dns_servers(self) -> list[IPAddress]:
         """Return the addresses of DNS servers on other hosts."""
         silent = {peer.name for peer in self._mesh.core.peers() if peer.features.get(ANSWERS_NAMES) is False}
-        silent |= self._recent.reconnected_peers(trio.current_time())
-        version = self._kernel.addresses[-1].version
+        silent |= self._recent_peers.reconnected_peers(trio.current_time())
+        version = self._dns_addresses.addresses[-1].version
         servers: dict[PeerName, IPAddress] = {}
         for endpoint in self._endpoints():
             fitting = sorted(address.ip for address in endpoint.addresses if address.version == version)

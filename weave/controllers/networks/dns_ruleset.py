@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from struct import Struct
 
 from weave.addresses import IPAddress
-from weave.netlink.codec import Message, attribute, nested, text
+from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.constants import NLM_F_APPEND, NLM_F_CREATE
 from weave.netlink.nftables import (
     GENERIC,
@@ -74,13 +74,13 @@ def dns_intercept_transaction(
     """
     edge = GENERIC.pack(0, 0, NFNL_SUBSYS_NFTABLES)
     head = GENERIC.pack(_NFPROTO[version], 0, 0)
-    table = head + text(NFTA_TABLE_NAME, QUERIES[version].name)
+    table = head + string_attribute(NFTA_TABLE_NAME, QUERIES[version].name)
     hook = nested(
         NFTA_CHAIN_HOOK,
         attribute(NFTA_HOOK_HOOKNUM, _BE32.pack(_NF_INET_LOCAL_OUT)),
         attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(hook_of(QUERIES[version], CHAIN)[1].priority)),
     )
-    chain = table + text(NFTA_CHAIN_NAME, CHAIN) + hook + text(_NFTA_CHAIN_TYPE, "filter")
+    chain = table + string_attribute(NFTA_CHAIN_NAME, CHAIN) + hook + string_attribute(_NFTA_CHAIN_TYPE, "filter")
     replies = [*_match_dns(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]
     queries = [
         *_match_dns(name_server, _DESTINATION_AT[version], 2),
@@ -96,7 +96,7 @@ def dns_intercept_transaction(
             Message(
                 _message_type(NFT_MSG_NEWRULE),
                 NLM_F_CREATE | NLM_F_APPEND,
-                table + text(NFTA_RULE_CHAIN, CHAIN) + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
+                table + string_attribute(NFTA_RULE_CHAIN, CHAIN) + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
             )
             for expressions in (replies, queries)
         ),
@@ -145,12 +145,15 @@ def _queue_expression(queue: int) -> bytes:
 
 def _nfqueue_target(queue: int) -> bytes:
     return _pack_expression(
-        "target", text(1, "NFQUEUE"), attribute(2, _BE32.pack(3)), attribute(3, _XT_NFQUEUE.pack(queue, 1, _BYPASS))
+        "target",
+        string_attribute(1, "NFQUEUE"),
+        attribute(2, _BE32.pack(3)),
+        attribute(3, _XT_NFQUEUE.pack(queue, 1, _BYPASS)),
     )
 
 
 def _pack_expression(name: str, *data: bytes) -> bytes:
-    return nested(_LIST_ELEM, text(_EXPR_NAME, name), nested(_EXPR_DATA, *data))
+    return nested(_LIST_ELEM, string_attribute(_EXPR_NAME, name), nested(_EXPR_DATA, *data))
 
 
 # --- packets ----------------------------------------------------------------------------------------------------------

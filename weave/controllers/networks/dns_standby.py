@@ -137,7 +137,9 @@ async def serve_until_released(queue: _InheritedQueue, view: ContainerDnsView) -
         with socket.socket(fileno=queue["socket_fd"]) as queue_socket, trio.move_on_after(MAX_STANDBY_S):
             while has_marker():
                 with trio.move_on_after(POLL_INTERVAL_S):
-                    await serve_queries(queue_socket, lambda query: view.reply(query, queue["networks"]), STANDBY_QUEUE)
+                    await serve_queries(
+                        queue_socket, lambda query: view.answer_query(query, queue["networks"]), STANDBY_QUEUE
+                    )
     finally:
         remove_marker()
 

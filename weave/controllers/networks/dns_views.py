@@ -35,14 +35,14 @@ log = logging.getLogger("weave.networks")
 class _InterceptedNamespace:
     """A network namespace whose DNS queries the router answers."""
 
-    descriptor: int
+    netns_fd: int
     name_server: IPAddress | None
     cancel_scope: trio.CancelScope
     macs: set[str]
     """The MACs of the interfaces that a runtime has connected."""
-    networks: frozenset[str] | None = None
+    network_names: frozenset[str] | None = None
     """The names of the container's networks; None after a change, until the next query."""
-    has_queue: bool = False
+    is_answered_by_router: bool = False
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
 
 
@@ -88,7 +88,7 @@ class DnsViews:
                 clients = [
                     self._describe_client(namespace, descriptors)
                     for namespace in self._namespaces.values()
-                    if namespace.has_queue
+                    if namespace.is_answered_by_router
                 ]
                 try:
                     if clients:
@@ -97,7 +97,7 @@ class DnsViews:
                     log.warning("containers may not resolve weave's names during the restart", extra=fields(reason=exc))
 
     def _describe_client(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> StandbyClient:
-        descriptor = os.dup(namespace.descriptor)  # the container may be detached during the handover
+        descriptor = os.dup(namespace.netns_fd)  # the container may be detached during the handover
         descriptors.callback(os.close, descriptor)
         return StandbyClient(descriptor, namespace.name_server, self._find_container_networks(namespace))
 
@@ -144,7 +144,7 @@ class DnsViews:
     def invalidate_container_networks(self) -> None:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
         for namespace in self._namespaces.values():
-            namespace.networks = None
+            namespace.network_names = None
 
     async def _serve_namespace(
         self, mac: str, netns: Path, name_server: IPAddress | None, task_status: trio.TaskStatus[None]
@@ -154,7 +154,7 @@ class DnsViews:
             key = namespace_identity(descriptor)
             if key in self._namespaces:  # the container has another network, whose task answers for both
                 self._namespaces[key].macs.add(mac)
-                self._namespaces[key].networks = None
+                self._namespaces[key].network_names = None
                 task_status.started()
                 return
             namespace = self._namespaces[key] = _InterceptedNamespace(
@@ -175,10 +175,10 @@ class DnsViews:
             os.close(descriptor)
 
     async def _open_queue(self, namespace: _InterceptedNamespace) -> socket.socket:
-        is_handover = self._standby.is_serving(namespace.descriptor)
-        queue = await open_queue(namespace.descriptor, namespace.name_server, is_handover=is_handover)
-        namespace.has_queue = True
-        self._standby.release(namespace.descriptor)
+        is_handover = self._standby.is_serving(namespace.netns_fd)
+        queue = await open_queue(namespace.netns_fd, namespace.name_server, is_handover=is_handover)
+        namespace.is_answered_by_router = True
+        self._standby.release(namespace.netns_fd)
         return queue
 
     async def _take_over_after_sync(self, namespace: _InterceptedNamespace) -> None:
@@ -198,22 +198,24 @@ class DnsViews:
         view = ContainerDnsView(self._name_registrar.record_store)
         with queue, namespace.cancel_scope:
             try:
-                await serve_queries(queue, lambda query: view.reply(query, self._find_container_networks(namespace)))
+                await serve_queries(
+                    queue, lambda query: view.answer_query(query, self._find_container_networks(namespace))
+                )
             except WeaveError as exc:
                 _log_failure(", ".join(sorted(namespace.macs)), exc)
 
     def _find_container_networks(self, namespace: _InterceptedNamespace) -> frozenset[str]:
         """Return the networks of all of a container's interfaces, including those from `weave attach`."""
-        if namespace.networks is None:
+        if namespace.network_names is None:
             endpoints = self._endpoint_publisher.local_endpoints()
             containers = {endpoint.container for endpoint in endpoints if endpoint.mac in namespace.macs}
-            namespace.networks = frozenset(
+            namespace.network_names = frozenset(
                 self._registry.network_of(address.ip)
                 for endpoint in endpoints
                 if endpoint.container in containers
                 for address in endpoint.addresses
             )
-        return namespace.networks
+        return namespace.network_names
 
 
 def _log_failure(container: object, reason: WeaveError) -> None:

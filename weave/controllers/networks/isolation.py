@@ -28,7 +28,7 @@ from weave.controllers.networks.isolation_ruleset import (
 )
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.net.host import inspection
-from weave.net.naming import host_interface
+from weave.net.naming import host_veth_name
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, is_quotable_ifname
 from weave.nft.managed import ManagedTable
@@ -137,7 +137,7 @@ class NetworkIsolation:
             for address in attachment.addresses:
                 if address.network in self._subnets:
                     by_subnet.setdefault(address.network, []).append(
-                        host_interface(attachment.container, attachment.interface)
+                        host_veth_name(attachment.container, attachment.interface)
                     )
         return by_subnet
 

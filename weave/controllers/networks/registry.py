@@ -67,7 +67,7 @@ class NetworkEntry:
     """The dedicated subnets; empty if the network uses the common subnet."""
     static_ips: tuple[IPAddress, ...] = ()
     """The static IPs of all containers on the host, including stopped containers."""
-    services: tuple[tuple[str, str], ...] = ()
+    compose_service_digests: tuple[tuple[str, str], ...] = ()
     """The running Compose services, each with a digest of its configuration."""
     unhealthy_ips: tuple[IPAddress, ...] = ()
 
@@ -178,13 +178,21 @@ class NetworkRegistry:
 
     def _find_service_conflicts(self) -> frozenset[Finding]:
         """Return a warning for each Compose service that another host runs with a different configuration."""
-        local = {network.name: network.services for network in self._local_entries.values() if network.services}
+        local = {
+            network.name: network.compose_service_digests
+            for network in self._local_entries.values()
+            if network.compose_service_digests
+        }
         warnings = set()
         for peer, remote in self._list_networks_with_peer() if local else ():
             digests = local.get(remote.name, ())
             names = {name for name, _ in digests}
             different = sorted(
-                {name for name, digest in remote.services if name in names and (name, digest) not in digests}
+                {
+                    name
+                    for name, digest in remote.compose_service_digests
+                    if name in names and (name, digest) not in digests
+                }
             )
             if different:
                 warnings.add(
@@ -304,8 +312,10 @@ def encode_network(network: NetworkEntry) -> bytes:
     body: dict[str, Plain] = {"n": network.name, "s": _to_strings(network.subnets)}
     if network.static_ips:
         body["f"] = _to_strings(network.static_ips[:MAX_IPS])
-    if network.services:
-        body["c"] = [[name[:MAX_SERVICE_CHARACTERS], digest] for name, digest in network.services[:MAX_SERVICES]]
+    if network.compose_service_digests:
+        body["c"] = [
+            [name[:MAX_SERVICE_CHARACTERS], digest] for name, digest in network.compose_service_digests[:MAX_SERVICES]
+        ]
     if network.unhealthy_ips:
         body["u"] = _to_strings(network.unhealthy_ips)
     return pack(body)

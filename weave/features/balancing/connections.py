@@ -47,7 +47,9 @@ class BackendPoolSnapshot:
         if not entry.has_seen_reply:
             return target not in pool.backends
         is_known = (
-            self.has_all_backends or target in pool.draining or entry.server_address in self.backends_removed_from_pool
+            self.has_all_backends
+            or target in pool.draining_backends
+            or entry.server_address in self.backends_removed_from_pool
         )
         return is_known and target not in pool.backends and target not in pool.standby_backends
 
@@ -67,13 +69,13 @@ class BackendPoolSnapshot:
         protocol = PROTOCOLS.get(entry.protocol, "")
         for frontend in self.port_range_frontends:
             if frontend.port <= entry.port <= frontend.last_port and (frontend.address, frontend.protocol) == (
-                entry.address,
+                entry.original_destination,
                 protocol,
             ):
                 return self.pools[frontend], BackendAddress(entry.server_address, frontend.port)
-        default = NO_POOL if entry.address in self.removed_vips else None
+        default = NO_POOL if entry.original_destination in self.removed_vips else None
         return (
-            self.pools.get(Frontend(entry.address, protocol, entry.port), default),
+            self.pools.get(Frontend(entry.original_destination, protocol, entry.port), default),
             BackendAddress(entry.server_address, entry.server_port),
         )
 
@@ -88,7 +90,7 @@ def build_missing_dnat_predicate(frontends: Iterable[Frontend]) -> Callable[[Nat
     def is_untranslated(entry: NatEntry) -> bool:
         if entry.is_dnat or entry.is_answered_tcp:
             return False
-        port_ranges = ports.get((entry.address, PROTOCOLS.get(entry.protocol, "")), ())
+        port_ranges = ports.get((entry.original_destination, PROTOCOLS.get(entry.protocol, "")), ())
         return any(entry.port in port_range for port_range in port_ranges)
 
     return is_untranslated

@@ -67,7 +67,7 @@ class LoadBalancerTable:
 
     def exists(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
-        return self._managed.kernel.table_schema(self._name) is not None
+        return self._managed.nft_client.table_schema(self._name) is not None
 
     def drop_untracked_during_handover(self, addresses: Iterable[IPAddress]) -> None:
         """Briefly drop the TCP segments to these addresses that have no conntrack entry, instead of balancing them."""
@@ -85,7 +85,7 @@ class LoadBalancerTable:
     def adopt_existing_table(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
         try:
-            frontends = read_table(self._managed.kernel, self._name)
+            frontends = read_table(self._managed.nft_client, self._name)
         except WeaveError as exc:
             log.warning("cannot adopt an nftables table; replacing it", extra=fields(table=self._name, reason=exc))
             return

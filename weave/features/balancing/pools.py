@@ -47,7 +47,7 @@ class Pool:
     """Each client stays on the same backend while that backend is ready."""
     standby_backends: frozenset[BackendAddress] = frozenset()
     """Healthy backends that are not preferred, or whose host has just become unreachable. They keep all their flows."""
-    draining: frozenset[BackendAddress] = frozenset()
+    draining_backends: frozenset[BackendAddress] = frozenset()
     """Backends that are draining or down. They keep their established TCP connections, and their UDP flows move."""
     masqueraded_backends: frozenset[IPAddress] = frozenset()
     """The backends whose replies would bypass weave. The ingress host masquerades connections to them."""
@@ -57,7 +57,7 @@ class Pool:
     @property
     def all_backends(self) -> frozenset[BackendAddress]:
         """Return all backends that may still have open connections."""
-        return self.standby_backends.union(self.backends, self.draining)
+        return self.standby_backends.union(self.backends, self.draining_backends)
 
 
 Pools = Mapping[Frontend, Pool]

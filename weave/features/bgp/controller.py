@@ -52,7 +52,7 @@ NEXT_HOP_CHECK_S = 10.0
 class _Neighbour:
     """A configured BGP neighbour and its session."""
 
-    router: BgpPeerConfig
+    peer_config: BgpPeerConfig
     session: Session | None = None
     """The established BGP session; None while the session is down."""
     state_changed_at: float = 0.0
@@ -171,8 +171,8 @@ class BgpSpeaker:
         routes = [] if neighbour.session is None else _sort_routes(neighbour.session.announced)
         down_state = "failed" if neighbour.last_error else "connecting"
         return {
-            "Router": str(neighbour.router.address),
-            "AS": neighbour.router.asn,
+            "Router": str(neighbour.peer_config.address),
+            "AS": neighbour.peer_config.asn,
             "State": "established" if neighbour.session else down_state,
             "Seconds": round(now - neighbour.state_changed_at),
             "Info": "" if neighbour.session else neighbour.last_error,
@@ -256,7 +256,8 @@ class BgpSpeaker:
                 log.warning(
                     "BGP session is down",
                     extra=fields(
-                        router=join_host_port(str(neighbour.router.address), neighbour.router.port), reason=failure
+                        router=join_host_port(str(neighbour.peer_config.address), neighbour.peer_config.port),
+                        reason=failure,
                     ),
                 )
             if neighbour.session is not None:
@@ -267,13 +268,13 @@ class BgpSpeaker:
 
     async def _run_session(self, neighbour: _Neighbour) -> None:
         """Run one session until it ends with an error."""
-        async with await connect(neighbour.router) as stream:
+        async with await connect(neighbour.peer_config) as stream:
             await self.update_routes()
             if not self._has_joined:
                 self._has_joined = True
                 await self._nursery.start(self._import_connections_for_ecmp)
             session = Session(
-                self._session_config(neighbour.router, local_address(stream)),
+                self._session_config(neighbour.peer_config, local_address(stream)),
                 self._routes,
                 trio.current_time(),
                 is_restarting=not neighbour.has_connected,
@@ -319,7 +320,7 @@ class BgpSpeaker:
                 self._poll.trigger()
                 log.info(
                     "BGP session established",
-                    extra=fields(router=neighbour.router.address, routes=len(session.announced)),
+                    extra=fields(router=neighbour.peer_config.address, routes=len(session.announced)),
                 )
 
     def _session_config(self, router: BgpPeerConfig, local: IPAddress) -> SessionConfig:
@@ -348,14 +349,14 @@ class BgpSpeaker:
             return [codes.BGP_NOT_EXPOSED.finding()]
         due = trio.current_time() - WARNING_DELAY_S
         return [
-            codes.BGP_SESSION_DOWN.finding(neighbour=neighbour.router.address, error=neighbour.last_error)
+            codes.BGP_SESSION_DOWN.finding(neighbour=neighbour.peer_config.address, error=neighbour.last_error)
             for neighbour in self._neighbours
             if neighbour.last_error and neighbour.state_changed_at <= due
         ]
 
     def _metrics(self) -> Iterable[Metric]:
         for neighbour in self._neighbours:
-            labels = (("router", str(neighbour.router.address)),)
+            labels = (("router", str(neighbour.peer_config.address)),)
             yield Sample(
                 "weave_bgp_session_up",
                 "Whether the session with a BGP router is established.",

@@ -210,7 +210,7 @@ def _parse_tlvs(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 @dataclass(frozen=True, slots=True)
-class Path:
+class PathAttributes:
     """The path attributes that all advertised routes share."""
 
     asn: int
@@ -221,7 +221,7 @@ class Path:
     """Whether the neighbour supports four-octet AS numbers."""
 
 
-def encode_routes(networks: Iterable[IPNetwork], path: Path) -> Iterator[bytes]:
+def encode_routes(networks: Iterable[IPNetwork], path: PathAttributes) -> Iterator[bytes]:
     """Encode UPDATE messages that advertise routes of the next hop's address family."""
     common = _encode_attribute(_TRANSITIVE, _PathAttributeType.ORIGIN, b"\0")
     common += _encode_attribute(_TRANSITIVE, _PathAttributeType.AS_PATH, b"" if path.is_ibgp else _encode_as_path(path))
@@ -240,7 +240,7 @@ def encode_routes(networks: Iterable[IPNetwork], path: Path) -> Iterator[bytes]:
             yield _encode_update(_encode_attribute(_OPTIONAL, _PathAttributeType.MP_REACH, reach) + common)
 
 
-def _encode_as_path(path: Path) -> bytes:
+def _encode_as_path(path: PathAttributes) -> bytes:
     """Return an AS_SEQUENCE that contains only the local AS."""
     if path.has_four_octet_as:
         return struct.pack(">BBI", 2, 1, path.asn)

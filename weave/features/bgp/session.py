@@ -17,7 +17,7 @@ from weave.features.bgp.messages import (
     MessageReader,
     MessageType,
     OpenMessage,
-    Path,
+    PathAttributes,
     decode_open,
     encode_end_of_rib,
     encode_message,
@@ -210,7 +210,7 @@ class Session:
             self._out += encode_withdrawal(withdrawn, version)
             self._out += encode_routes(
                 new,
-                Path(
+                PathAttributes(
                     self.config.asn,
                     self.config.asn == self.config.neighbour_asn,
                     self.config.next_hops[version],

@@ -22,7 +22,7 @@ def cleanup_component(
     async def clean_up() -> None:
         await remove_links()
         await routes.reconciler.reconcile_now()
-        if not routes.is_complete:
+        if not routes.are_all_interfaces_synced:
             raise EnvironmentFailure("the network namespace of a container is not accessible")
         for table in (known_hosts.TABLE, local_names.TABLE, LOCAL_CLUSTER_TABLE):
             await store.commit([Delete(table, key) for key in await store.read(table)])

@@ -80,7 +80,7 @@ RENDEZVOUS_RESYNC_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class ClusterDependencies:
-    """The router components that the `Clusters` controller depends on."""
+    """The router components that the `ClusterController` depends on."""
 
     local_peer: PeerName
     mesh: MeshService
@@ -97,14 +97,14 @@ class ClusterDependencies:
     peers_with_link_down: Callable[[], Collection[PeerName]] = tuple
     """Returns the peers to which container traffic does not pass."""
     peers_with_live_tunnel: Callable[[], Collection[PeerName]] = tuple
-    """Returns the peers that answer the probes of a tunnel. Call `Clusters.tunnels_changed` after a change."""
+    """Returns the peers that answer the probes of a tunnel. Call `ClusterController.tunnels_changed` after a change."""
     joined_subnets: Sequence[IPNetwork] = ()
     """The only local subnets that reach other clusters; empty if this host routes between subnets."""
     pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
     """Returns the labels of a local endpoint's pod and namespace."""
 
 
-class Clusters:
+class ClusterController:
     """Owns the registry of clusters and the inter-cluster mesh."""
 
     def __init__(
@@ -551,7 +551,7 @@ class Clusters:
         yield from (
             problem for problem, since in self._warning_since.items() if trio.current_time() >= since + WARNING_DELAY_S
         )
-        if (failed := list(self._cluster_peer_errors())) and not self._health_snapshot().is_connected:
+        if (failed := list(self._cluster_peer_errors())) and not self._health_snapshot().reaches_all_joined_clusters:
             yield from failed
 
     def _cluster_peer_errors(self) -> Iterator[Finding]:

@@ -41,7 +41,7 @@ class ClusterHealth:
 
     state: ClusterState
     nicknames: Mapping[PeerName, str]
-    reachable: Collection[PeerName]
+    reachable_peers: Collection[PeerName]
     peers_with_link_down: Collection[PeerName]
     """The peers to which container traffic does not pass."""
     route_conflicts: Mapping[IPNetwork, Finding]
@@ -50,14 +50,14 @@ class ClusterHealth:
     """For each `--cluster-peer` address that this host cannot connect to, the cause and the fix."""
 
     @property
-    def is_connected(self) -> bool:
+    def reaches_all_joined_clusters(self) -> bool:
         """Return whether this host has joined other clusters, and reaches a host of each."""
-        states = {row["State"] for row in self.state.reports(self.reachable)}
+        states = {row["State"] for row in self.state.reports(self.reachable_peers)}
         return CONNECTED in states and UNREACHABLE not in states
 
     def findings(self) -> Iterator[Finding]:
         """Yield the faults of the joined clusters, and a note that lists the working clusters."""
-        rows = self.state.reports(self.reachable, self.peers_with_link_down)
+        rows = self.state.reports(self.reachable_peers, self.peers_with_link_down)
         peers = self.state.joined_peers()
         for row in rows:
             if row["State"] == UNREACHABLE:  # equal to the router's delayed warning, so that `weave check` shows one
@@ -65,7 +65,7 @@ class ClusterHealth:
             elif row["State"] == CONNECTED:
                 hosts = [peer for peer, cluster in peers.items() if cluster.name == row["Name"]]
                 yield from self._host_findings(row["Name"], hosts)
-        if self.is_connected:  # otherwise the router reports these failures as errors
+        if self.reaches_all_joined_clusters:  # otherwise the router reports these failures as errors
             yield from (replace(failure, host=THIS_HOST, severity=WARNING) for failure in self.cluster_peer_errors)
         working = [row for row in rows if row["State"] in (LOCAL, CONNECTED) and not row.get("HostsWithoutDataPath")]
         if len(working) > 1:
@@ -92,7 +92,7 @@ class ClusterHealth:
             yield replace(self.route_conflicts[range_], subject="clusters")
         elif cluster == state.local:
             return
-        elif not any(peer in self.reachable for peer, member_of in state.peers.items() if member_of == cluster):
+        elif not any(peer in self.reachable_peers for peer, member_of in state.peers.items() if member_of == cluster):
             yield codes.CLUSTER_UNREACHABLE.finding(subject="clusters", cluster=cluster.name)
         elif owner is None:
             yield codes.CLUSTER_ADDRESS_UNKNOWN.finding(cluster=cluster.name, destination=destination)
@@ -101,9 +101,9 @@ class ClusterHealth:
                 yield replace(host_finding, severity=BROKEN)
 
     def _host_findings(self, cluster: str, hosts: Sequence[PeerName]) -> Iterator[Finding]:
-        if down := [peer for peer in hosts if peer not in self.reachable]:
+        if down := [peer for peer in hosts if peer not in self.reachable_peers]:
             yield codes.CLUSTER_HOSTS_UNREACHABLE.finding(THIS_HOST, down=self._format_hosts(down), cluster=cluster)
-        if dead := [peer for peer in hosts if peer in self.reachable and peer in self.peers_with_link_down]:
+        if dead := [peer for peer in hosts if peer in self.reachable_peers and peer in self.peers_with_link_down]:
             yield codes.CLUSTER_LINK_DOWN.finding(THIS_HOST, dead=self._format_hosts(dead), cluster=cluster)
 
     def _format_hosts(self, peers: Sequence[PeerName]) -> str:

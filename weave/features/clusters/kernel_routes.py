@@ -98,7 +98,7 @@ class ClusterRoutes:
         )
 
     @property
-    def is_complete(self) -> bool:
+    def are_all_interfaces_synced(self) -> bool:
         """Return whether the last reconcile has updated the routes of every interface."""
         return not self._failing_since
 
@@ -158,7 +158,7 @@ def _write_routes(interface: OverlayInterface, desired: dict[IPNetwork, IPAddres
             for body in netlink.dump(messages.dump_routes(version), "list routes")
             if route_metric(body) == METRIC
             and (route := read_route(body)) is not None
-            and (route.device, route.table, route.gateway) == (index, RT_TABLE_MAIN, None)
+            and (route.ifindex, route.table, route.gateway) == (index, RT_TABLE_MAIN, None)
         }
         batch = [
             *(

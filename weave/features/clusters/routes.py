@@ -14,36 +14,36 @@ from weave.features.clusters.name_controller import ClusterNameController
 from weave.wire import WireError
 
 if TYPE_CHECKING:
-    from weave.features.clusters.controller import Clusters
+    from weave.features.clusters.controller import ClusterController
 
 
-def _require_cluster_name(controller: "Clusters | None") -> "Clusters":
+def _require_cluster_name(controller: "ClusterController | None") -> "ClusterController":
     if controller is None:
         raise FeatureDisabled(UNNAMED)
     return controller
 
 
-async def _list_clusters(controller: "Clusters | None", _call: ApiCall) -> ApiReply:
+async def _list_clusters(controller: "ClusterController | None", _call: ApiCall) -> ApiReply:
     clusters = _require_cluster_name(controller).reports()
     return ApiReply(render_clusters(clusters), clusters)
 
 
-async def _invite_cluster(controller: "Clusters | None", call: ApiCall) -> ApiReply:
+async def _invite_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
     _require_cluster_name(controller).require_local_cluster_joined()
     invitation = call.control.invite()
     return ApiReply(invitation.token, asdict(invitation))
 
 
-async def _remove_cluster(controller: "Clusters | None", call: ApiCall) -> ApiReply:
-    unreachable = await _require_cluster_name(controller).leave(call.text("name"))
+async def _remove_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
+    unreachable = await _require_cluster_name(controller).leave(call.text_argument("name"))
     return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
 
 
-async def _readmit_cluster(controller: "Clusters | None", call: ApiCall) -> ApiReply:
+async def _readmit_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
     from weave.features.clusters.gossip import decode_cluster
 
     try:
-        cluster = decode_cluster(call.text("cluster"))
+        cluster = decode_cluster(call.text_argument("cluster"))
     except WireError as exc:
         raise LocalError(str(exc)) from exc
     await _require_cluster_name(controller).readmit(cluster)
@@ -56,7 +56,7 @@ async def _name_status(names: ClusterNameController, _call: ApiCall) -> ApiReply
 
 
 async def _assign_name(names: ClusterNameController, call: ApiCall) -> ApiReply:
-    unconfirmed = await names.assign(call.text("name") or "", call.text("network_range"))
+    unconfirmed = await names.assign(call.text_argument("name") or "", call.text_argument("network_range"))
     return ApiReply("\n".join(unconfirmed), {"unconfirmed": unconfirmed})
 
 
@@ -99,7 +99,7 @@ def _cluster_name_operations(names: ClusterNameController) -> tuple[Operation, .
     )
 
 
-def operations(controller: "Clusters | None", names: ClusterNameController) -> tuple[Operation, ...]:
+def operations(controller: "ClusterController | None", names: ClusterNameController) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
         *_cluster_name_operations(names),

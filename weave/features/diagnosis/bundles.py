@@ -39,7 +39,7 @@ class BundleCollector:
         self._report = report
         self._chunks: list[bytes] = []
 
-    async def all_hosts(self) -> dict[str, Files]:
+    async def collect_from_all_hosts(self) -> dict[str, Files]:
         """Return the files of this host and of all reachable hosts, by host."""
         report = self._report()
         me = report["Router"]["Name"]

@@ -186,7 +186,7 @@ class Checker:
             for src, dst in pairs
             if dst.virtual_server is None
             or dst.virtual_server.backends
-            or (dst.virtual_server.ports and dst.address.version == pairs[0][1].address.version)
+            or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
         ] or pairs
         result = await self._check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [

@@ -149,15 +149,17 @@ def compare_ping_with_ports(path: PathResult) -> list[Finding]:
     """
     steps, ports = (
         list(path.dns_and_quality_findings),
-        [probes for probes in _select_verdict_probes(path) if probes.flow != "icmp"],
+        [probes for probes in _select_verdict_probes(path) if probes.protocol_and_port != "icmp"],
     )
     size_steps = [step for step in steps if step.subject == SIZE]
     if lost := [step for step in size_steps if step.is_broken]:
         return [*(step for step in steps if step.subject not in (SIZE, QUALITY)), replace(lost[0], subject=QUALITY)]
     if not ports or any(probes.verdict.severity != OK for probes in ports):
         return steps
-    flows, target = ", ".join(probes.flow for probes in ports), path.trace.destination.user_argument
-    if not size_steps and any(probes.flow == "icmp" and not probes.answered for probes in path.probes):
+    flows, target = ", ".join(probes.protocol_and_port for probes in ports), path.trace.destination.user_argument
+    if not size_steps and any(
+        probes.protocol_and_port == "icmp" and not probes.answered_count for probes in path.probes
+    ):
         return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
     if any(step.has_code(codes.SEGMENTS_CLAMPED) for step in steps):  # TCP sends no packet of the pings' size
         steps = [step for step in steps if not step.has_code(codes.LARGE_PINGS_LOST, codes.LARGE_REPLIES_NOT_TESTED)]
@@ -201,13 +203,13 @@ def _describe_destination(path: PathResult) -> str:
 
 def failed_flows(path: PathResult) -> list[str]:
     """Return the probed protocols and ports that failed. ICMP counts only if no port is served."""
-    return [probes.flow for probes in _select_verdict_probes(path) if probes.verdict.is_broken]
+    return [probes.protocol_and_port for probes in _select_verdict_probes(path) if probes.verdict.is_broken]
 
 
 def _select_verdict_probes(path: PathResult) -> list[ProbeResult]:
     """Return the probes of the served ports. If there are none, return those that a proxy answered, or else all."""
     if path.expected_open_flows:
-        return [probes for probes in path.probes if probes.flow in path.expected_open_flows]
+        return [probes for probes in path.probes if probes.protocol_and_port in path.expected_open_flows]
     return [probes for probes in path.probes if probes.is_proxied] or list(path.probes)
 
 
@@ -222,7 +224,7 @@ def is_path_working(path: PathResult) -> bool:
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
     deciding = _select_verdict_probes(path)
-    answered = {probes.flow for probes in deciding if probes.is_answered}
+    answered = {probes.protocol_and_port for probes in deciding if probes.is_answered}
     if answered and answered.issuperset(path.expected_open_flows):
         return True
     has_fault = any(step.is_broken or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in path.trace.all_steps())

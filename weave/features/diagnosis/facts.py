@@ -146,7 +146,7 @@ class ContainerFacts:
     container_id: str
     """The container's name for `weave attach`."""
     interface: str
-    namespace: str
+    netns_path: str
     """The path of the container's network namespace."""
     mac: str
     addresses: frozenset[IPInterface]
@@ -158,14 +158,14 @@ class ContainerFacts:
     @property
     def nsenter_prefix(self) -> str:
         """Return the prefix that runs a host command in the container's network namespace."""
-        return nsenter_prefix(self.namespace)
+        return nsenter_prefix(self.netns_path)
 
 
 @dataclass(frozen=True, slots=True)
 class SpoofedSource:
     """A spoofed source MAC or IP address that was seen on a container's bridge port."""
 
-    port: str
+    bridge_port: str
     """The bridge port on which the packet arrived."""
     mac: str = ""
     address: IPAddress | None = None
@@ -245,15 +245,15 @@ class HostFacts:
     """The kernel and process state of one host, which supplements the router's status report."""
 
     network: HostNetnsFacts = field(default_factory=HostNetnsFacts)
-    router: ProcessFacts | None = None
-    sleeve: ProcessFacts | None = None
+    router_process: ProcessFacts | None = None
+    sleeve_process: ProcessFacts | None = None
     disk: DiskFacts | None = None
     scheduling_delay_s: float = 0.0
     """The scheduling latency of the router."""
     is_npc_stopped: bool = False
     routes: Mapping[IPAddress, RouteLookup] = field(default_factory=dict)
     """The routes to other hosts, and to containers on them."""
-    mtus: Mapping[str, int] = field(default_factory=dict)
+    mtu_by_device: Mapping[str, int] = field(default_factory=dict)
     """The MTU of each network device."""
     containers_by_port: Mapping[str, str] = field(default_factory=dict)
     """The container's name for each port of the bridge."""

@@ -178,7 +178,7 @@ def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]
         find_process(str(settings.sleeve_socket)),
         read_disk(settings.state_dir),
         routes=kernel.find_routes(addresses),
-        mtus=kernel.device_mtus(),
+        mtu_by_device=kernel.device_mtus(),
     )
 
 

@@ -114,7 +114,7 @@ class LanPathChecker:
     ) -> PathResult:
         """Trace failed flows. Change a flow's verdict if the hosts treat `client` and the prober `sender` unequally."""
         is_named = not client.address.is_unspecified
-        results = {probes.flow: probes for probes in path.probes}
+        results = {probes.protocol_and_port: probes for probes in path.probes}
 
         async def trace(flow: Flow, source: TraceEndpoint = client if is_named else sender) -> Trace:
             directions = (
@@ -221,7 +221,7 @@ class LanPathChecker:
             if probed := await self._prober.probe_from_lan(
                 status,
                 self._paths.find_destination(status, decoded),
-                endpoint_at(status, decoded.source, decoded.args[0]),
+                endpoint_at(status, decoded.source, decoded.endpoint_args[0]),
                 decoded.flow,
             ):
                 return {**messages.encode_probe_results(probed[:1]), "f": probed[1].packed}
@@ -257,11 +257,16 @@ def client_verdict(
         host, _ = only_client[0]
         block = client_blocks[only_client[0]]
         return codes.CLIENT_BLOCKED.finding(
-            severity=block.severity, flow=probes.flow, sender=sender, client=client, host=host, text=block.text
+            severity=block.severity,
+            flow=probes.protocol_and_port,
+            sender=sender,
+            client=client,
+            host=host,
+            text=block.text,
         )
     if probes.verdict.is_broken and sender_blocks.keys() > client_blocks.keys():
         host, _ = min(sender_blocks)
-        return codes.ONLY_PROBES_BLOCKED.finding(flow=probes.flow, sender=sender, client=client, host=host)
+        return codes.ONLY_PROBES_BLOCKED.finding(flow=probes.protocol_and_port, sender=sender, client=client, host=host)
     return probes.verdict
 
 

@@ -117,7 +117,7 @@ class PathChecker:
 
         A flow that policy denies is reported last: the denial may be intended and must not hide a fault.
         """
-        answered = [probes.flow for probes in path.probes if probes.is_answered]
+        answered = [probes.protocol_and_port for probes in path.probes if probes.is_answered]
         failed = [
             flow
             for flow in flows
@@ -138,7 +138,7 @@ class PathChecker:
             if not is_denied(traces[flow.display_name]):
                 break
         display_name = min(traces, key=lambda display_name: is_denied(traces[display_name]))
-        traced_first = sorted(path.probes, key=lambda probes: probes.flow != display_name)
+        traced_first = sorted(path.probes, key=lambda probes: probes.protocol_and_port != display_name)
         return replace(path, trace=traces[display_name], probes=traced_first)
 
     def _collect_unreachable_reasons(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Finding]:
@@ -214,7 +214,7 @@ class PathChecker:
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
         decoded, status = messages.decode_request(request), self._status()
-        src = endpoint_at(status, decoded.source, decoded.args[0])
+        src = endpoint_at(status, decoded.source, decoded.endpoint_args[0])
         if src.record is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
         packets, steps = await self._probe_locally(status, src, self.find_destination(status, decoded), decoded.flow)
@@ -223,7 +223,7 @@ class PathChecker:
     def find_destination(self, status: RouterStatus, request: messages.TraceRequest) -> TraceEndpoint:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(
-            endpoint_at(status, request.destination, request.args[1]),
+            endpoint_at(status, request.destination, request.endpoint_args[1]),
             virtual_server=next((server for server in self._servers() if server.address == request.destination), None),
         )
 
@@ -294,7 +294,7 @@ def _unforwarded_port_steps(dst: TraceEndpoint, flow: Flow) -> list[Finding]:
     """Return a step if the destination is a service IP or VIP that does not forward the flow."""
     if dst.virtual_server is None or dst.virtual_server.target_port(flow.protocol, flow.port) is not None:
         return []
-    ports = ", ".join(f"{protocol}/{port}" for protocol, port in dst.virtual_server.ports)
+    ports = ", ".join(f"{protocol}/{port}" for protocol, port in dst.virtual_server.target_ports)
     remedy = f"use a port that it forwards: {ports}" if ports else "add a service with this external IP"
     return [
         codes.PORT_NOT_FORWARDED.finding(
@@ -312,7 +312,9 @@ def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[Flow]:
 def service_flows(server: VirtualServer) -> list[Flow]:
     """Return a flow to probe for each port of a service. A server may bind the ports of a range only on demand."""
     ranges = {(protocol, ports[0]) for protocol, ports in server.port_ranges}
-    return [Flow(protocol, port, is_explicit_port=(protocol, port) not in ranges) for protocol, port in server.ports]
+    return [
+        Flow(protocol, port, is_explicit_port=(protocol, port) not in ranges) for protocol, port in server.target_ports
+    ]
 
 
 def recently_used_flows(connections: Iterable[FlowReport]) -> list[Flow]:

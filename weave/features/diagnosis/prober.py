@@ -230,11 +230,11 @@ class ContainerProber:
         sent = await send()
         names = src.display_name, dst.display_name
         result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
-        if result.answered and dst.virtual_server is None and not result.is_proxied:
+        if result.answered_count and dst.virtual_server is None and not result.is_proxied:
             result = replace(
                 result, verdict=await self._find_foreign_nat(status, src, dst, flow, sent) or result.verdict
             )
-        is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered
+        is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered_count
         if not (is_ping or (flow.protocol == "tcp" and dst.virtual_server is None and result.is_answered)):
             return result, []
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
@@ -269,7 +269,7 @@ class ContainerProber:
             return None
         if sent.remote_nat_target is not None:
             return dnat_verdict(status, flow.display_name, dst, dst.host, *sent.remote_nat_target)
-        find_target = partial(_find_dnat_target, [outcome.connection for outcome in sent.outcomes])
+        find_target = partial(_find_dnat_target, [outcome.five_tuple for outcome in sent.outcomes])
         if (target := find_target()) is not None:
             is_own_port = kernel.find_route(dst.address).device == "lo"  # a host may forward its own ports
             return None if is_own_port else dnat_verdict(status, flow.display_name, dst, status.nickname, *target)
@@ -374,7 +374,7 @@ class ContainerProber:
             {CapturePoint(HopKind.LAN): ""},
             is_reply_filtered=is_overlay,
         )
-        if _find_dnat_target([outcome.connection for outcome in outcomes]) is not None:
+        if _find_dnat_target([outcome.five_tuple for outcome in outcomes]) is not None:
             return None
         if not hops[0].probe_count and not kernel.is_neighbour_unresolved(route.gateway or dst.address):
             return None  # this host's own firewall or NAT kept the probes from the LAN
@@ -510,7 +510,7 @@ async def _send_probes(attempts: Sequence[Probe], padding: int) -> list[ProbeOut
     async def send(attempt: Probe) -> ProbeOutcome:
         with trio.move_on_after(TIMEOUT_S):
             return await attempt.send(padding)
-        return ProbeOutcome(connection=attempt.connection())
+        return ProbeOutcome(five_tuple=attempt.five_tuple())
 
     return await gather(send, attempts)
 

@@ -59,10 +59,10 @@ class Hop:
 class ProbeResult:
     """The result of probing one protocol and port."""
 
-    flow: str
+    protocol_and_port: str
     """The protocol and the port, such as `tcp/80` or `icmp`."""
-    sent: int
-    answered: int
+    sent_count: int
+    answered_count: int
     rtt_ms: float | None
     hops: Sequence[Hop]
     verdict: Finding
@@ -70,7 +70,11 @@ class ProbeResult:
     @property
     def is_answered(self) -> bool:
         """Return whether the probes were answered and passed. SCTP is probed only with ICMP, so it never counts."""
-        return bool(self.answered) and self.verdict.severity == OK and self.flow.partition("/")[0] != "sctp"
+        return (
+            bool(self.answered_count)
+            and self.verdict.severity == OK
+            and self.protocol_and_port.partition("/")[0] != "sctp"
+        )
 
     @property
     def is_proxied(self) -> bool:
@@ -173,9 +177,9 @@ def _path_to_json(path: PathResult) -> PathCheckReport:
 
 def _probes_to_json(result: ProbeResult) -> ProbeResultReport:
     return {
-        "Flow": result.flow,
-        "Sent": result.sent,
-        "Answered": result.answered,
+        "Flow": result.protocol_and_port,
+        "Sent": result.sent_count,
+        "Answered": result.answered_count,
         "RTTms": result.rtt_ms,
         "Hops": [
             {"Host": hop.host, "Place": str(hop.capture_point), "There": hop.probe_count, "Back": hop.reply_count}

@@ -72,7 +72,7 @@ class DiagnosisService:
             components=components,
             linked=linked,
         )
-        self.bundles = self.checker.bundles
+        self.support_bundles = self.checker.bundles
         self._finding_counts = Counter[tuple[str, str]]()
         self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls, CAPTURE: self.checker.captures.calls}
 
@@ -102,7 +102,7 @@ class DiagnosisService:
     ) -> CheckReport:
         """Check all hosts, or the path between two endpoints."""
         result = await self._run_check(source, destination, port, repair=repair)
-        known = codes.catalogue()  # the codes of newer routers must not add labels without a limit
+        known = codes.finding_types_by_code()  # the codes of newer routers must not add labels without a limit
         self._finding_counts.update(
             (finding.code if finding.code in known else UNCLASSIFIED, finding.severity) for finding in result.findings
         )
@@ -134,6 +134,6 @@ class DiagnosisService:
             source, destination, replace(parse_flow(port), reconciles_before_report=repair)
         )
 
-    async def policies(self, address: str) -> Sequence[object] | None:
+    async def policies_selecting(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
         return await self._policy.list_selecting_policies(address)

@@ -181,7 +181,7 @@ class RingEntry:
     """One address range of the IPAM ring."""
 
     first_ip: str
-    size: int
+    address_count: int
     owner_name: str
     version: int
 

@@ -94,7 +94,7 @@ async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpo
     """Return whether the default gateway answers this host's ping. If not, pings from containers prove nothing."""
     if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
         return False
-    return any(probes.answered for probes in (await check(bridge, gateway, QUICK_PING)).path_results[0].probes)
+    return any(probes.answered_count for probes in (await check(bridge, gateway, QUICK_PING)).path_results[0].probes)
 
 
 def _egress_paths(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:

@@ -64,7 +64,7 @@ class DockerService:
     secondary_networks: SecondaryNetworks
     service_labels: ServiceLabelController
     watcher: EventWatcher
-    addresses: DockerIpamDriver
+    ipam_driver: DockerIpamDriver
     networks: Networks
     hairpin: HairpinRule
     forward_policy: ForwardChainPolicy
@@ -87,7 +87,7 @@ class DockerService:
 
     async def _start_failed_containers(self) -> None:
         if self.watcher.is_connected:
-            await start_failed_containers(self.daemon, self.addresses.set_starting_container)
+            await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until Docker runs on this host, then serve its plugin requests until cancelled."""

@@ -69,7 +69,7 @@ class ContainerReattacher:
             await self._store_spec(
                 replace(
                     spec,
-                    requests=tuple(map(SpecificAddress, present.addresses)),
+                    address_requests=tuple(map(SpecificAddress, present.addresses)),
                     mac=present.mac,
                     fqdns=present.fqdns,
                     labels=present.labels,
@@ -82,8 +82,10 @@ class ContainerReattacher:
         for key, spec in self._list_attach_specs(container):
             if key not in present:
                 await self._delete_spec(key)
-            elif len(present[key].addresses) != len(spec.requests):
-                await self._store_spec(replace(spec, requests=tuple(map(SpecificAddress, present[key].addresses))))
+            elif len(present[key].addresses) != len(spec.address_requests):
+                await self._store_spec(
+                    replace(spec, address_requests=tuple(map(SpecificAddress, present[key].addresses)))
+                )
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Reattach a container that has started, or delete the stored attach requests of a removed container."""
@@ -126,7 +128,7 @@ class ContainerReattacher:
                 except Conflict:
                     await trio.sleep(RETRY_S)
                     if trio.current_time() > started_at + ADDRESS_TIMEOUT_S:
-                        spec = replace(spec, requests=tuple(map(_to_subnet_request, spec.requests)))
+                        spec = replace(spec, address_requests=tuple(map(_to_subnet_request, spec.address_requests)))
                     continue
                 log.info(
                     "reattached a restarted container",
@@ -164,7 +166,9 @@ def encode_spec(spec: AttachSpec) -> bytes:
         "labels": dict(spec.labels),
         "default_route": spec.default_route,
         "multicast_route": spec.multicast_route,
-        "addresses": [str(request.interface) for request in spec.requests if isinstance(request, SpecificAddress)],
+        "addresses": [
+            str(request.interface) for request in spec.address_requests if isinstance(request, SpecificAddress)
+        ],
     }
     body |= {} if spec.mac is None else {"mac": spec.mac}
     body |= {} if spec.mtu is None else {"mtu": spec.mtu}
@@ -186,7 +190,7 @@ def decode_spec(row: bytes) -> AttachSpec:
         container=expect_str(body.get("container"), "container"),
         netns=Path(),
         interface=expect_str(body.get("interface"), "interface"),
-        requests=tuple(map(SpecificAddress, addresses)),
+        address_requests=tuple(map(SpecificAddress, addresses)),
         fqdns=tuple(expect_str(fqdn, "name") for fqdn in expect_list(body.get("fqdns"), "names")),
         mac=mac if isinstance(mac, str) else None,
         mtu=mtu if isinstance(mtu, int) else None,

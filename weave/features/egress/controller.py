@@ -310,7 +310,7 @@ class Egress:
         self._attaching[attachment.container, attachment.interface] = endpoint, trio.current_time() + ATTACH_TIMEOUT_S
         await self._tables.apply()
         if self._is_frozen:
-            await self._tables.kernel.load(
+            await self._tables.nft_client.load(
                 block_client_commands(address.ip for address in endpoint.addresses),
                 "add the container to the egress tables",
                 ADVICE,
@@ -386,7 +386,7 @@ class Egress:
         self._is_frozen = (
             self._is_frozen
             and not self._synced.is_set()
-            and all(self._tables.kernel.table_schema(table) for table in TABLES)
+            and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
         all_clients = self._clients() if self._is_egress_in_use else []
@@ -451,7 +451,7 @@ class Egress:
         return {
             ip_address(key)
             for version in IP
-            for key in self._tables.kernel.element_keys(EGRESS, f"egress_ips{version}")
+            for key in self._tables.nft_client.element_keys(EGRESS, f"egress_ips{version}")
         }
 
     def _build_conntrack_filter(self, former_ips: frozenset[IPAddress]) -> StaleEntryFilter | None:

@@ -17,7 +17,7 @@ async def _list_rules(controller: Egress, _call: ApiCall) -> ApiReply:
 
 async def _add_rule(controller: Egress, call: ApiCall) -> ApiReply:
     rule = await controller.add(
-        parse_egress_rule(call.path_parameters["address"], call.texts("from"), read_owner_policy(call))
+        parse_egress_rule(call.path_parameters["address"], call.list_argument("from"), read_owner_policy(call))
     )
     return ApiReply(render_egress([rule]), rule)
 

@@ -156,9 +156,9 @@ class Exports:
             self._hosts = hosts
             keys.update(self._entries.all_keys())
             if (record_store := self._host.record_store) is not None:
-                record_store.joined.set_recently_reachable(hosts.reachable | hosts.recently_reachable)
+                record_store.joined.set_recently_reachable(hosts.reachable_peers | hosts.recently_reachable)
                 record_store.joined_clusters_changed()
-        if hosts.is_connected:
+        if hosts.reaches_all_clusters:
             self._synced.mark_peer_connected()
         self._over_limit = set()
         for key in sorted(keys, key=lambda key: (key not in self._imports, key)):
@@ -172,7 +172,7 @@ class Exports:
         now = trio.current_time()
         recent = self._peers.update(reachable, now)
         if recent:
-            self._reconciler.trigger_at(self._peers.deadline(now))
+            self._reconciler.trigger_at(self._peers.next_expiry_time(now))
         connected = {cluster for peer, cluster in members.items() if peer in reachable}
         return ClusterSet(
             self._host.local_peer, members, reachable, recent, frozenset(self._host.joined_clusters()) - connected
@@ -224,7 +224,7 @@ class Exports:
             self._must_compact = False
             await self._addresses.replica.compact()
         needed = {key for key, service in self._imports.items() if not service.merged_export.is_headless}
-        await self._addresses.reconcile(needed, may_release=self._hosts.is_connected)
+        await self._addresses.reconcile(needed, may_release=self._hosts.reaches_all_clusters)
 
     # --- status --------------------------------------------------------------------------------------------------
 

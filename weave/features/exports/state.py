@@ -32,7 +32,7 @@ class ClusterSet:
     local_peer: PeerName
     clusters: Mapping[PeerName, Cluster]
     """The cluster of each host of the local cluster and of the joined clusters."""
-    reachable: frozenset[PeerName]
+    reachable_peers: frozenset[PeerName]
     recently_reachable: frozenset[PeerName] = frozenset()
     """The hosts that became unreachable a moment ago. Their backends are used only if there are no other backends:
     the router on such a host is probably restarting, and its containers still run."""
@@ -40,13 +40,13 @@ class ClusterSet:
     """The joined clusters of which no host is reachable."""
 
     @property
-    def is_connected(self) -> bool:
+    def reaches_all_clusters(self) -> bool:
         """Return whether this host reaches another host, and at least one host of every joined cluster."""
-        return bool(self.reachable - {self.local_peer}) and not self.unreachable_clusters
+        return bool(self.reachable_peers - {self.local_peer}) and not self.unreachable_clusters
 
     def is_alive(self, peer: PeerName) -> bool:
         """Return whether a host is reachable, or was reachable a moment ago."""
-        return peer in self.reachable or peer in self.recently_reachable
+        return peer in self.reachable_peers or peer in self.recently_reachable
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
     """
     peers = sorted(
         (peer for peer in entries if _is_export_allowed(key, peer, hosts)),
-        key=lambda peer: (peer not in hosts.reachable, peer),
+        key=lambda peer: (peer not in hosts.reachable_peers, peer),
     )
     by_cluster = {hosts.clusters[peer].name: entries[peer] for peer in reversed(peers)}
     if not by_cluster:
@@ -169,7 +169,7 @@ def _eligible_backends(
     distribution = service.merged_export.properties.get(api.TRAFFIC_DISTRIBUTION)
     if distribution == "PreferSameNode" and on_host:
         return on_host
-    reachable = [backend for backend in backends if backend.peer in hosts.reachable]
+    reachable = [backend for backend in backends if backend.peer in hosts.reachable_peers]
     local = [
         backend
         for backend in reachable
@@ -221,7 +221,7 @@ def build_clusterset_dns_data(
             if addresses
             else None
         )
-    backends = [backend for backend in service.backends if backend.peer in hosts.reachable] or service.backends
+    backends = [backend for backend in service.backends if backend.peer in hosts.reachable_peers] or service.backends
     return ClusterService(
         namespace,
         name,
@@ -247,7 +247,7 @@ def build_import_report(
     settings = service.merged_export
     counts = dict.fromkeys(service.clusters, 0)
     for backend in service.backends:
-        counts[backend.cluster] += backend.peer in hosts.reachable
+        counts[backend.cluster] += backend.peer in hosts.reachable_peers
     return {
         "Name": key,
         "Headless": settings.is_headless,

@@ -151,7 +151,7 @@ class LoadedFlowCache:
         if vtep not in self._nic_by_vtep:
             try:
                 route = read_route(self._route.query(messages.get_route(ip_address(vtep)), "look up a route"))
-                link = None if route is None else inspection.link_by_index(self._route, route.device)
+                link = None if route is None else inspection.link_by_index(self._route, route.ifindex)
             except NetlinkFailure as exc:
                 if exc.code not in _NO_ROUTE:
                     raise

@@ -117,10 +117,10 @@ class FlowStore:
         """The kernel's counters at the last reading."""
 
     def set_baseline(self, totals: Totals) -> None:
-        """Set the counters from which the next `update` computes the increase."""
+        """Set the counters from which the next `add_counter_deltas` computes the increase."""
         self.last_totals = totals
 
-    def update(self, totals: Totals, now: float) -> None:
+    def add_counter_deltas(self, totals: Totals, now: float) -> None:
         """Add the increase of the kernel's flow counters since the previous poll to the stored flows."""
         for name, counted in totals.items():
             seen = self.last_totals.get(name, {})
@@ -134,7 +134,10 @@ class FlowStore:
         self._expire_flows(now)
 
     def add_flow_cache_bytes(self, cached: Mapping[FiveTuple, int], now: float) -> None:
-        """Add the bytes that the flow cache forwarded, which the nftables counters miss. Call this after `update`."""
+        """Add the bytes that the flow cache forwarded, which the nftables counters miss.
+
+        Call this after `add_counter_deltas`.
+        """
         for (source, destination, protocol, source_port, destination_port), byte_count in cached.items():
             counted = self.last_totals.get("carried4" if len(source) == 4 else "carried6", {})
             request = encode_flow_key(source, destination, protocol, destination_port)

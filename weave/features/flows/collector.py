@@ -76,7 +76,7 @@ async def fetch_policy_verdicts(
     The result is empty if weave-npc is not running.
     """
     request = partial(
-        Client(socket).value, "GET", "policy", "denials", query={"since": str(since_s)}, timeout_s=TIMEOUT_S
+        Client(socket).request_json, "GET", "policy", "denials", query={"since": str(since_s)}, timeout_s=TIMEOUT_S
     )
     try:
         answer = await trio.to_thread.run_sync(request)
@@ -205,7 +205,7 @@ class FlowCollector:
     def _select_flows(self, store: FlowStore, query: FlowQuery) -> list[FlowReport]:
         flows = store.reports(time.monotonic(), query.since_s, self._nickname)
         if query.since_s > COUNTED_S:
-            flows += self._history.reports(query.since_s, flows)
+            flows += self._history.flow_reports(query.since_s, flows)
         return [flow for flow in flows if query.matches(flow)]
 
     async def _save_history(self) -> None:
@@ -254,7 +254,7 @@ class FlowCollector:
         await trio.to_thread.run_sync(self._read_counters, self._store, self._take_cached_bytes())
 
     def _on_table_damaged(self, name: TableName) -> None:
-        self._were_counters_reset |= self._table.kernel.table_schema(name) is None
+        self._were_counters_reset |= self._table.nft_client.table_schema(name) is None
 
     async def _load_or_create_store(self) -> FlowStore:
         """Return the flow store that the previous router process saved; or reset the counters and start empty."""
@@ -265,10 +265,10 @@ class FlowCollector:
         except (OSError, ValueError) as exc:
             log.info("cannot load the saved connection counters; restarting them from zero", extra=fields(reason=exc))
         else:
-            if self._table.kernel.table_schema(FLOWS) is not None:
+            if self._table.nft_client.table_schema(FLOWS) is not None:
                 return saved
-        if self._table.kernel.table_schema(FLOWS) is not None:  # its counters have an unknown age
-            await self._table.kernel.load(delete_commands(FLOWS), "reset the flow counters", ADVICE)
+        if self._table.nft_client.table_schema(FLOWS) is not None:  # its counters have an unknown age
+            await self._table.nft_client.load(delete_commands(FLOWS), "reset the flow counters", ADVICE)
         return FlowStore(self._names)
 
     def _read_counters(self, store: FlowStore, take_cached_bytes: Mapping[FiveTuple, int]) -> None:
@@ -279,7 +279,7 @@ class FlowCollector:
             return  # another program has just deleted the table, and `ManagedTable` restores it
         idle = select_counters_to_evict(totals, store.last_totals)
         now = self._read_at = time.monotonic()
-        store.update(totals, now)
+        store.add_counter_deltas(totals, now)
         store.add_flow_cache_bytes(take_cached_bytes, now)
         for name, keys in idle.items():
             delete_flow_counters(name, keys)

@@ -61,7 +61,7 @@ class HistoryFile:
         self._history.expire_flows(time.time())
         self._merged_at = now
 
-    def reports(self, since_s: float, counted: Sequence[FlowReport]) -> list[FlowReport]:
+    def flow_reports(self, since_s: float, counted: Sequence[FlowReport]) -> list[FlowReport]:
         """Return the history's flows of the last `since_s` seconds.
 
         Omit the flows in `counted`, which are already reported from the kernel's counters.

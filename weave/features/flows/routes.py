@@ -10,12 +10,12 @@ from weave.features.flows.controller import FlowController
 
 
 async def _list_flows(controller: FlowController, call: ApiCall) -> ApiReply:
-    since_s = call.number("since")
+    since_s = call.int_argument("since")
     report = await controller.report(
         FlowQuery(
-            call.text("from") or "",
-            call.text("to") or "",
-            call.text("port") or "",
+            call.text_argument("from") or "",
+            call.text_argument("to") or "",
+            call.text_argument("port") or "",
             DEFAULT_SINCE_S if since_s is None else since_s,
             call.flag("denied"),
         )

@@ -169,7 +169,7 @@ class HostAddressController:
         if address.is_vip or ip.is_loopback:
             return False
         try:
-            device = socket.if_indextoname(address.index)
+            device = socket.if_indextoname(address.ifindex)
         except OSError:  # the device was deleted
             device = ""
         return device == self._bridge if ip.version == 6 and ip.is_link_local else device != IPVS_DEVICE

@@ -104,7 +104,7 @@ class SecondaryInterfaceController:
     async def recover(self) -> None:
         """Load the stored records of the secondary interfaces after a router restart."""
         records = [decode_record(value) for value in (await self._store.read(TABLE)).values()]
-        self._records = {record.key: record for record in sorted(records, key=lambda record: record.sequence)}
+        self._records = {record.key: record for record in sorted(records, key=lambda record: record.creation_sequence)}
 
     def records(self) -> list[SecondaryInterfaceRecord]:
         """Return all secondary interfaces in creation order, including those whose CNI ADD or DEL has not completed."""
@@ -158,7 +158,7 @@ class SecondaryInterfaceController:
         extra = record.request
         await self._save_record(record)
         result: Values | None = None
-        for plugin in extra.chain.plugins:
+        for plugin in extra.plugin_chain.plugins:
             result = await self._invoke_plugin(CniCommand.ADD, record, plugin, result)
         record = record.with_result(result or {})
         await self._save_record(record)
@@ -205,7 +205,7 @@ class SecondaryInterfaceController:
     async def check(self, container: str, owner: str) -> None:
         """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin's check fails."""
         for record in self.records():
-            chain = record.request.chain
+            chain = record.request.plugin_chain
             if (
                 (record.target.container, record.target.runtime_interface) == (container, owner)
                 and chain.allows_check
@@ -249,7 +249,7 @@ class SecondaryInterfaceController:
             return
         record = self._records[record.key]
         failures: list[WeaveError] = []
-        for plugin in reversed(record.request.chain.plugins):
+        for plugin in reversed(record.request.plugin_chain.plugins):
             try:
                 await self._invoke_plugin(CniCommand.DEL, record, plugin, record.result)
             except WeaveError as exc:
@@ -270,7 +270,7 @@ class SecondaryInterfaceController:
     async def _delete_leftover_interface(self, record: SecondaryInterfaceRecord) -> None:
         """Delete the interface that a failed CNI ADD left behind, if the plugin's DEL did not delete it."""
         if not record.is_netns_deleted and not any(
-            plugin["type"] in MOVE_DEVICES for plugin in record.request.chain.plugins
+            plugin["type"] in MOVE_DEVICES for plugin in record.request.plugin_chain.plugins
         ):
             await self._links.delete(Path(record.target.netns), record.request.interface)
 
@@ -279,7 +279,7 @@ class SecondaryInterfaceController:
         self._records[record.key] = record
 
     def _next_sequence(self) -> int:
-        return max((record.sequence for record in self._records.values()), default=0) + 1
+        return max((record.creation_sequence for record in self._records.values()), default=0) + 1
 
     async def _invoke_plugin(
         self, verb: CniCommand, record: SecondaryInterfaceRecord, plugin: Values, previous: Values | None
@@ -287,7 +287,7 @@ class SecondaryInterfaceController:
         """Invoke one CNI plugin. Prefix any error message with the interface name and the network name."""
         extra = record.request
         target = record.target
-        stdin = build_plugin_stdin(extra.chain, plugin, extra.capabilities, extra.args, previous)
+        stdin = build_plugin_stdin(extra.plugin_chain, plugin, extra.capabilities, extra.args, previous)
         environment = {
             "CNI_COMMAND": verb.value,
             "CNI_CONTAINERID": target.container,

@@ -40,7 +40,7 @@ class SecondaryInterfaceRecord:
     request: SecondaryInterface
     netns_identity: str
     """The device and inode of the network namespace, which identify it even if its path is reused."""
-    sequence: int
+    creation_sequence: int
     """The creation sequence number. Interfaces are deleted in reverse order of creation."""
     result: Mapping[str, object] | None = field(default=None, hash=False)
     """The CNI result of the last plugin; None until all plugins have succeeded."""
@@ -98,7 +98,7 @@ def encode_record(record: SecondaryInterfaceRecord) -> bytes:
             "path": target.cni_path,
             "args": target.cni_args,
             "namespace": record.netns_identity,
-            "number": record.sequence,
+            "number": record.creation_sequence,
             "extra": record.request.to_json,
             "result": record.result,
         }

@@ -166,7 +166,7 @@ class NetavarkPlugin:
                 container=call.container,
                 netns=Path(call.netns),
                 interface=call.interface,
-                requests=await self._request_addresses(call, request, subnets),
+                address_requests=await self._request_addresses(call, request, subnets),
                 fqdns=self._networks.dns_views.names_to_fqdns(request.list_dns_names(self._is_isolated(subnets))),
                 mac=request.mac or None,
                 mtu=request.network.mtu,

@@ -175,7 +175,7 @@ def _encode_port_mappings(mappings: Sequence[PortMapping]) -> bytes:
                     "host_ip": str(mapping.host_ip or ""),
                     "host_port": mapping.host_port,
                     "container_port": mapping.container_port,
-                    "range": mapping.count,
+                    "range": mapping.port_count,
                 }
                 for mapping in mappings
             ]

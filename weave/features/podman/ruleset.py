@@ -82,7 +82,9 @@ def build_conntrack_filter(
     def is_stale(entry: NatEntry) -> bool:
         if entry.has_seen_reply and entry.protocol != IPPROTO_UDP:
             return False
-        if entry.address not in host_addresses and not (entry.address.version == 4 and entry.address.is_loopback):
+        if entry.original_destination not in host_addresses and not (
+            entry.original_destination.version == 4 and entry.original_destination.is_loopback
+        ):
             return False
         actual = (entry.server_address, entry.server_port)
         if (target := _find_dnat_target(published, entry)) is not None:
@@ -109,12 +111,12 @@ def _find_dnat_target(published: Sequence[DnatTarget], entry: NatEntry) -> tuple
     unbound = None
     for address, mapping in reversed(published):
         offset = entry.port - mapping.host_port
-        if mapping.protocol != _PROTOCOL_NAMES.get(entry.protocol) or not 0 <= offset < mapping.count:
+        if mapping.protocol != _PROTOCOL_NAMES.get(entry.protocol) or not 0 <= offset < mapping.port_count:
             continue
-        if {address.version, (mapping.host_ip or address).version} != {entry.address.version}:
+        if {address.version, (mapping.host_ip or address).version} != {entry.original_destination.version}:
             continue
         target = (address, mapping.container_port + offset)
-        if mapping.host_ip == entry.address:
+        if mapping.host_ip == entry.original_destination:
             return target
         if unbound is None and (mapping.host_ip is None or mapping.host_ip.is_unspecified):
             unbound = target
@@ -144,7 +146,7 @@ def _build_sets(published: Iterable[DnatTarget], protocol: str, version: int) ->
         if mapping.protocol != protocol or address.version != version or (host_ip or address).version != version:
             continue
         entries, prefix = (unbound, "") if host_ip is None or host_ip.is_unspecified else (bound, f"{host_ip} . ")
-        for offset in range(mapping.count):
+        for offset in range(mapping.port_count):
             entries[f"{prefix}{mapping.host_port + offset}"] = f"{address} . {mapping.container_port + offset}"
     suffix = f"{protocol}{version}"
     endpoint = f"ipv{version}_addr . inet_service"

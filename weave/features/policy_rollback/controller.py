@@ -141,7 +141,7 @@ class PolicyRollbackController:
         journal = load_journal(self._file)
         if journal is not None:
             now = trio.current_time()
-            left_s = min(journal.deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
+            left_s = min(journal.confirmation_deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
             self._latest = _PendingChange(journal, PolicyChangeLease(now + left_s, now + RENEW_S))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -175,7 +175,7 @@ class PolicyRollbackController:
                 try:
                     stored = {path: await backend.write(path, content) for path, content in contents.items()}
                     pending.journal = replace(
-                        journal, writes=[replace(entry, after=stored[entry.path]) for entry in written]
+                        journal, writes=[replace(entry, written_content=stored[entry.path]) for entry in written]
                     )
                     await self._save_journal(pending.journal)
                     pending.lease.client_expires_at = trio.current_time() + RENEW_S
@@ -283,8 +283,8 @@ async def restore_policies(journal: RollbackJournal) -> list[str]:
                     skipped.append(written.path)
                 elif action is RollbackAction.REMOVE:
                     await backend.remove(written.path)
-                elif action is RollbackAction.WRITE and written.before is not None:
-                    await backend.write(written.path, written.before)
+                elif action is RollbackAction.WRITE and written.previous_content is not None:
+                    await backend.write(written.path, written.previous_content)
     if scope.cancelled_caught:
         raise EnvironmentFailure(f"the rollback of the policy change did not finish within {RESTORE_DEADLINE_S:g} s")
     return skipped

@@ -61,9 +61,9 @@ class PolicyWrite:
     """The content that a policy change wrote to one file or Kubernetes object."""
 
     path: str
-    before: bytes | None
+    previous_content: bytes | None
     """The previous content; None if the file or object did not exist."""
-    after: bytes | None = None
+    written_content: bytes | None = None
     """The content that the change wrote; None while it is unknown whether the write happened."""
 
 
@@ -80,11 +80,11 @@ class RollbackAction(Enum):
 
 def choose_rollback_action(written: PolicyWrite, current: bytes | None) -> RollbackAction:
     """Return how to roll back a policy file or object, given its `current` content."""
-    if current == written.before:
+    if current == written.previous_content:
         return RollbackAction.NOTHING
-    if written.after is not None and current != written.after:
+    if written.written_content is not None and current != written.written_content:
         return RollbackAction.LEAVE
-    return RollbackAction.REMOVE if written.before is None else RollbackAction.WRITE
+    return RollbackAction.REMOVE if written.previous_content is None else RollbackAction.WRITE
 
 
 # The journal
@@ -96,7 +96,7 @@ class RollbackJournal:
 
     change_id: str
     """Identifies the change."""
-    deadline: float
+    confirmation_deadline: float
     """The deadline for the confirmation, in Unix time."""
     writes: Sequence[PolicyWrite]
     api_config: Mapping[str, str] | None = field(default=None, repr=False)
@@ -105,12 +105,15 @@ class RollbackJournal:
 
 def encode_journal(journal: RollbackJournal) -> str:
     """Return a journal as JSON."""
-    rows = [[entry.path, _encode_base64(entry.before), _encode_base64(entry.after)] for entry in journal.writes]
+    rows = [
+        [entry.path, _encode_base64(entry.previous_content), _encode_base64(entry.written_content)]
+        for entry in journal.writes
+    ]
     return json.dumps(
         {
             "format": FORMAT,
             "name": journal.change_id,
-            "deadline": journal.deadline,
+            "deadline": journal.confirmation_deadline,
             "written": rows,
             "access": journal.api_config,
         }

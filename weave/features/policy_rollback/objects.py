@@ -18,17 +18,17 @@ USER_AGENT = "weave-router"
 
 
 @asynccontextmanager
-async def open_policy_objects(access: Mapping[str, str]) -> AsyncIterator["PolicyObjects"]:
+async def open_policy_objects(access: Mapping[str, str]) -> AsyncIterator["KubernetesPolicyBackend"]:
     """Connect to an API server. `access` has the fields of `ApiConfig`."""
     try:
         config = ApiConfig(**{"authority": None, **access})  # type: ignore[arg-type]
     except TypeError as exc:
         raise LocalError(f"the credentials for the API server have invalid fields: {exc}") from exc
     async with open_client(config, USER_AGENT) as client:
-        yield PolicyObjects(client)
+        yield KubernetesPolicyBackend(client)
 
 
-class PolicyObjects:
+class KubernetesPolicyBackend:
     """Stores policies as Kubernetes objects, by API path. Contents exclude the fields that the server manages."""
 
     def __init__(self, client: KubeClient) -> None:

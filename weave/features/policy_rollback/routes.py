@@ -45,7 +45,7 @@ def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
             "the state of the change; a client that disconnects causes a rollback",
             openapi_tag="policy",
             deadline_s=WAIT_DEADLINE_S,
-            may_wait=True,
+            may_wait_for_peers=True,
         ),
         Operation(
             "POST",

@@ -66,8 +66,8 @@ class KnownHosts:
     """Returns whether this host belongs to an existing cluster that has not connected to another cluster yet."""
 
 
-class Revocations:
-    """Owns the passwords of a running router. A router without a password has no `Revocations`."""
+class RevocationController:
+    """Owns the passwords of a running router. A router without a password has no `RevocationController`."""
 
     def __init__(
         self,
@@ -99,10 +99,10 @@ class Revocations:
             "revocation merge", self._merge_concurrent_records, impact="cannot merge concurrent revocations"
         )
         gate.on_password_replaced.subscribe(self._evict_non_members)
-        gate.on_adopted.subscribe(self._rekey_tunnels_after_revocation)
-        gate.on_expired.subscribe(self._apply_expired_passwords)
-        gate.keeps_accepted.subscribe(self._record_predates_cluster_join)
-        gate.on_concurrent.subscribe(self._merger.trigger)
+        gate.on_record_applied.subscribe(self._rekey_tunnels_after_revocation)
+        gate.on_passwords_expired.subscribe(self._apply_expired_passwords)
+        gate.keeps_accepted_passwords.subscribe(self._record_predates_cluster_join)
+        gate.on_concurrent_record.subscribe(self._merger.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
         self._hidden_peer = ""
@@ -127,7 +127,7 @@ class Revocations:
         return Component(
             name="revocation",
             tasks=(self._reconciler.run, self._merger.run, self._previous.reconciler.run),
-            refusal_counts=lambda: self._gate.refused,
+            refusal_counts=lambda: self._gate.rejection_counts,
             peers_changed=self._peers_changed,
         )
 
@@ -139,7 +139,7 @@ class Revocations:
     @property
     def revoked_peer_names(self) -> list[str]:
         """Return the names of the revoked peers, sorted."""
-        return sorted(self._gate.keyring.revoked)
+        return sorted(self._gate.keyring.revoked_peers)
 
     async def _recover(self) -> None:
         """Load the revocation record from the state file, before the mesh accepts connections."""
@@ -175,7 +175,7 @@ class Revocations:
             for peer, nickname in self._nicknames().items()
             if nickname.removesuffix(".") == selector.removesuffix(".")
         )
-        peers = [peer for peer in peers if peer not in self._gate.keyring.revoked] or peers  # a reinstalled host
+        peers = [peer for peer in peers if peer not in self._gate.keyring.revoked_peers] or peers  # a reinstalled host
         if not peers:
             raise NotFound(f"there is no host {selector}; `weave status peers` and `weave status ipam` list the hosts")
         if len(peers) > 1:
@@ -199,7 +199,7 @@ class Revocations:
         remaining = self._peers_remaining_after_revocation(peers, keep)
         unreachable = self._unreachable_hosts(peers, keep)
         report = self._build_report(peers, remaining, unreachable)  # before the eviction removes the nicknames
-        self._gate.adopt(
+        self._gate.apply_revocation_record(
             self._gate.keyring.revoke(
                 peers,
                 self._peer_identities(remaining),
@@ -260,7 +260,7 @@ class Revocations:
     def _unreachable_hosts(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> set[PeerName]:
         """Return the known hosts that may be on the other side of a partition, and so may revoke `peers` too."""
         reachable = {view.name for view in self._peer_views() if view.reachable}
-        unreachable = self._known_hosts() - {*reachable, *peers, *self._gate.keyring.revoked}
+        unreachable = self._known_hosts() - {*reachable, *peers, *self._gate.keyring.revoked_peers}
         return unreachable if keep is None else unreachable.intersection(keep)
 
     def _known_hosts(self) -> set[PeerName]:
@@ -323,7 +323,7 @@ class Revocations:
                 for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))
             ]
 
-        offline = nicknames.keys() - {*revoked, *remaining, *self._gate.keyring.revoked}
+        offline = nicknames.keys() - {*revoked, *remaining, *self._gate.keyring.revoked_peers}
         return {
             "Revoked": hosts(revoked),
             "Remaining": hosts(remaining),

@@ -57,14 +57,14 @@ class RevocationGate(AdmissionPolicy):
         """`psks` are the stretched `passwords`."""
         super().__init__(psks)
         self.keyring = Keyring(tuple(map(Secret, passwords, psks)))
-        self.refused: Counter[str] = Counter()
+        self.rejection_counts: Counter[str] = Counter()
         self.on_password_replaced = Hook[[]]()
         """Called when the meshes must evict the peers for which `remains_member` is false."""
-        self.on_adopted = Hook[[]]()
-        self.on_expired = Hook[[]]()
-        self.keeps_accepted = QueryHook[[RevocationRecord], bool]()
+        self.on_record_applied = Hook[[]]()
+        self.on_passwords_expired = Hook[[]]()
+        self.keeps_accepted_passwords = QueryHook[[RevocationRecord], bool]()
         """Returns whether the accepted passwords stay valid, because no host that the record revokes can know them."""
-        self.on_concurrent = Hook[[]]()
+        self.on_concurrent_record = Hook[[]]()
         """Called when a record has arrived that needs `merge_concurrent_record`."""
         self._local_peer = local_peer
         self._neighbours: dict[Link, _Neighbour] = {}
@@ -79,7 +79,7 @@ class RevocationGate(AdmissionPolicy):
         for link, neighbour in self._neighbours.items():
             if neighbour.psk in psks:
                 link.close(RefusalReason.WRONG_PASSWORD.message)
-        self.on_expired()
+        self.on_passwords_expired()
 
     def psks(self) -> tuple[bytes, ...]:
         """Return the current and retired pre-shared keys. `refusal_reason` decides who may use a retired key."""
@@ -105,7 +105,7 @@ class RevocationGate(AdmissionPolicy):
         A peer is refused if it is revoked, or if it uses a retired key and the revocation record does not list it as a
         member. A join request is refused if the router of the joining host is revoked.
         """
-        if isinstance(joining := remote.features.get(JOINING_PEER), str) and joining in self.keyring.revoked:
+        if isinstance(joining := remote.features.get(JOINING_PEER), str) and joining in self.keyring.revoked_peers:
             return RefusalReason.REVOKED
         return self.keyring.refusal_reason(
             remote.identity.name, remote.identity.encode(), psk, remote.features.get(PASSWORD_ID)
@@ -141,14 +141,14 @@ class RevocationGate(AdmissionPolicy):
             return True
         if link in self._neighbours and self._neighbours[link].psk in self.keyring.psks:
             return True
-        self.refused["message from a peer without the new password"] += 1
+        self.rejection_counts["message from a peer without the new password"] += 1
         return False
 
-    def adopt(self, record: RevocationRecord) -> None:
+    def apply_revocation_record(self, record: RevocationRecord) -> None:
         """Apply a revocation record: switch to its password, send the record to neighbours, and evict non-members."""
         before = self.keyring.psks
         self.keyring = self.keyring.with_revocation_record(
-            record, keeps_accepted=any(self.keeps_accepted.all_results(record))
+            record, keeps_accepted=any(self.keeps_accepted_passwords.all_results(record))
         )
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
@@ -164,7 +164,7 @@ class RevocationGate(AdmissionPolicy):
         self._send_record(list(self._neighbours))  # before the gossip that the eviction causes
         if has_new_keys:
             self.on_password_replaced()
-        self.on_adopted()
+        self.on_record_applied()
 
     def has_pending_concurrent_record(self) -> bool:
         """Return whether a neighbour has sent a concurrent revocation record that has not been merged yet."""
@@ -187,31 +187,31 @@ class RevocationGate(AdmissionPolicy):
             and local is not None
             and self.keyring.compare_record(received) is RecordOrder.CONCURRENT
         ):
-            self.adopt(merge_records(local, received, secret))
+            self.apply_revocation_record(merge_records(local, received, secret))
 
     def remains_member(self, peer: PeerName, identity: bytes) -> bool:
         """Return whether a peer stays in the mesh after a password change."""
-        return peer not in self.keyring.revoked and self.keyring.is_member(identity)
+        return peer not in self.keyring.revoked_peers and self.keyring.is_member(identity)
 
     def _receive_record(self, link: Link, message: Unicast) -> None:
         neighbour = self._neighbours.get(link)
         if neighbour is None or message.hop_count or not self.keyring.configured_secrets:
-            self.refused["unexpected revocation record"] += 1
+            self.rejection_counts["unexpected revocation record"] += 1
             return
         try:
             record = RevocationRecord.decode(message.payload)
         except RemoteError:
-            self.refused["malformed revocation record"] += 1
+            self.rejection_counts["malformed revocation record"] += 1
             return
         order = self.keyring.compare_record(record)
         if order is not RecordOrder.NOT_NEWER and not self.keyring.may_apply_record(record, neighbour.psk):
-            self.refused["revocation by a peer without the primary password"] += 1
+            self.rejection_counts["revocation by a peer without the primary password"] += 1
             return
         if order is RecordOrder.NEWER:
-            self.adopt(record)
+            self.apply_revocation_record(record)
         elif order is RecordOrder.CONCURRENT:
             neighbour.concurrent_record = record
-            self.on_concurrent()
+            self.on_concurrent_record()
         if record.secret.psk in self.keyring.psks:
             neighbour.psk = record.secret.psk
 

@@ -56,7 +56,7 @@ class PreviousPasswordController:
             resync_s=RESYNC_S,
             impact="the previous password does not expire",
         )
-        gate.on_adopted.subscribe(self.reconciler.trigger)
+        gate.on_record_applied.subscribe(self.reconciler.trigger)
 
     async def _reconcile(self) -> None:
         keyring = self._gate.keyring
@@ -74,6 +74,6 @@ class PreviousPasswordController:
         switched = {
             view.name for mesh in self._meshes for view in mesh.core.peers() if view.features.get(PASSWORD_TAG) == tag
         }
-        if (switched | keyring.revoked).issuperset(self._known_hosts()):
+        if (switched | keyring.revoked_peers).issuperset(self._known_hosts()):
             log.info("all known hosts have switched passwords; the previous password is no longer accepted")
             self._gate.expire_passwords(previous)

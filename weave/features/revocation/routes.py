@@ -15,7 +15,7 @@ from weave.mesh.invitations import Invitations
 from weave.names import PeerName
 
 if TYPE_CHECKING:
-    from weave.features.revocation.controller import Revocations
+    from weave.features.revocation.controller import RevocationController
 
 _PEERS = "Each item has one or more comma-separated peer names or nicknames."
 
@@ -45,11 +45,13 @@ def _cluster_hosts(clusters: JoinedClustersApi | None, name: str) -> list[PeerNa
     return clusters.hosts_of(name)
 
 
-def _resolve_peers(controller: "Revocations", call: ApiCall, name: str) -> set[PeerName]:
-    return {controller.resolve_peer(selector) for text in call.texts(name) for selector in text.split(",")}
+def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str) -> set[PeerName]:
+    return {controller.resolve_peer(selector) for text in call.list_argument(name) for selector in text.split(",")}
 
 
-async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi | None, call: ApiCall) -> ApiReply:
+async def _revoke(
+    controller: "RevocationController | None", clusters: JoinedClustersApi | None, call: ApiCall
+) -> ApiReply:
     if controller is None:
         raise Conflict(
             "this network has no password, so a revoked host could join again with a new identity; "
@@ -57,7 +59,7 @@ async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi 
         )
     peers = _resolve_peers(controller, call, "peer")
     keep = _resolve_peers(controller, call, "keep") or None
-    cluster = call.text("cluster")
+    cluster = call.text_argument("cluster")
     if cluster is not None:
         peers.update(_cluster_hosts(clusters, cluster))
     elif not peers:
@@ -77,7 +79,7 @@ async def _revoke(controller: "Revocations | None", clusters: JoinedClustersApi 
     return ApiReply(render_revocation(report), report)
 
 
-async def _read_password(controller: "Revocations | None", _call: ApiCall) -> ApiReply:
+async def _read_password(controller: "RevocationController | None", _call: ApiCall) -> ApiReply:
     if controller is None:
         raise NotFound("this network has no password; --password-file sets one")
     return ApiReply(controller.passwords[0], {"password": controller.passwords[0]})
@@ -100,7 +102,7 @@ async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiRep
 
 
 def operations(
-    controller: "Revocations | None", invitations: Invitations, clusters: JoinedClustersApi | None
+    controller: "RevocationController | None", invitations: Invitations, clusters: JoinedClustersApi | None
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
     revoke_invitations = partial(_revoke_invitations, invitations)

@@ -66,7 +66,7 @@ class Keyring:
         return b"" if self.record is None else self.record.secret.id
 
     @property
-    def revoked(self) -> frozenset[PeerName]:
+    def revoked_peers(self) -> frozenset[PeerName]:
         """Return the revoked peers; empty unless the password of the revocation record is in use."""
         return frozenset() if (record := self.active_record) is None else record.revoked
 
@@ -90,7 +90,7 @@ class Keyring:
         """Return the reason to refuse a peer whose connection uses this key; None admits the peer."""
         if self.record is None:
             return None
-        if peer in self.revoked:
+        if peer in self.revoked_peers:
             return RefusalReason.REVOKED
         if (
             psk not in self.record.retired_psks
@@ -193,7 +193,7 @@ class Keyring:
         ids = frozenset({id_, *(() if (last := self.active_record) is None else last.revocation_ids)})
         retired = psks_to_retire([*self.psks, *(() if last is None else last.retired_psks)], secret)
         record = RevocationRecord(
-            ids, secret, frozenset(map(fingerprint, remaining)), self.revoked.union(peers), retired
+            ids, secret, frozenset(map(fingerprint, remaining)), self.revoked_peers.union(peers), retired
         )
         listed = frozenset(sorted(map(fingerprint, unreachable))[:MAX_UNREACHABLE])
         if not listed:

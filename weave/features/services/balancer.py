@@ -31,7 +31,7 @@ from weave.features.services.balancing import (
     internal_pools,
     pools_in_subnets,
 )
-from weave.features.services.namespaces import Client, run_in_client_namespaces
+from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.features.services.state import ServiceState
 from weave.features.services.tables import ClientBalancerTables
 from weave.logs import fields
@@ -47,7 +47,7 @@ class BackendPoolInputs:
     hosts: UsableBackendHosts
     hosts_for_routed_clients: UsableBackendHosts | None
     """The hosts whose backends serve routed clients; None if this host is not exposed."""
-    host_as_client: Client
+    host_as_client: ServiceClient
     """This host as a client."""
     has_all_backends: bool
     """False after a restart, while some hosts may not have reported their backends yet."""
@@ -59,7 +59,7 @@ class ClientBalancer:
     def __init__(
         self,
         state: ServiceState,
-        containers: Callable[[], Sequence[Client]],
+        containers: Callable[[], Sequence[ServiceClient]],
         container_addresses: Callable[[], Collection[IPAddress]],
     ) -> None:
         """Create the load balancer for this host's clients.
@@ -186,7 +186,7 @@ class ClientBalancer:
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
         return self._container_pools[subnets]
 
-    def _table_changes(self, client: Client, changes: PoolChanges) -> Changes:
+    def _table_changes(self, client: ServiceClient, changes: PoolChanges) -> Changes:
         """Return the incremental changes for a container's table, or a full replacement if the table is stale."""
         content = self.tables.frontend_table(client)
         if self.tables.can_update_incrementally(client):
@@ -195,7 +195,7 @@ class ClientBalancer:
             self._assign_backend_slots(client, self._pools_for_subnets(client.subnets).pools, content.frontends)
         )
 
-    def _assign_backend_slots(self, client: Client, changes: PoolChanges, before: Assignments) -> Changes:
+    def _assign_backend_slots(self, client: ServiceClient, changes: PoolChanges, before: Assignments) -> Changes:
         def assignment(frontend: Frontend, pool: Pool) -> SlotAssignment:
             if pool.backends or self._inputs is None or self._inputs.has_all_backends:
                 return assign_slots(pool, client.source_address(frontend.address))

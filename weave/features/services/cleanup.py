@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from weave.api.control import ContainerAttachment
 from weave.errors import WeaveError
-from weave.features.services.namespaces import Client, attachments_to_clients, run_in_client_namespaces
+from weave.features.services.namespaces import ServiceClient, attachments_to_clients, run_in_client_namespaces
 from weave.logs import fields
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.nftables import NOT_FOUND, as_batch, delete_table
@@ -28,7 +28,7 @@ async def remove_container_tables(attachments: Sequence[ContainerAttachment]) ->
             )
 
 
-def _remove_tables(_client: Client, netlink: Netlink) -> None:
+def _remove_tables(_client: ServiceClient, netlink: Netlink) -> None:
     for table in (SERVICES, *tables_owned_by(TableOwner.CONTAINER)):
         try:
             netlink.transact(as_batch([delete_table(FAMILIES[table.family], table.name)]), f"remove the table {table}")

@@ -45,7 +45,7 @@ from weave.features.services.drains import BackendDrainTable
 from weave.features.services.external_ips import ExternalIps
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
 from weave.features.services.local_backends import LocalBackends
-from weave.features.services.namespaces import Client, attachments_to_clients
+from weave.features.services.namespaces import ServiceClient, attachments_to_clients
 from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
 from weave.features.services.sockets import count_connections, read_established_sockets
@@ -71,7 +71,7 @@ ATTACH_TIMEOUT_S = 5.0
 """How long the attachment of a container waits for its table."""
 
 
-class Services:
+class ServiceController:
     """Owns this peer's entries in the channels `services` and `backends`, and this host's service tables."""
 
     def __init__(
@@ -444,7 +444,7 @@ class Services:
         inputs = BackendPoolInputs(
             hosts,
             routed if self._exposure.is_exposed else None,
-            Client("", "", "", tuple(self._datapath.bridge_addresses())),
+            ServiceClient("", "", "", tuple(self._datapath.bridge_addresses())),
             self._have_all_hosts_reported_backends(),
         )
         names = self._changed
@@ -495,7 +495,7 @@ class Services:
         owners = {owner.peer for ring in (self._ipam.views() if self._ipam else ()) for owner in ring.owners}
         return trio.current_time() >= self._peer_joined_at + FIRST_REPORT_S and owners <= self._usable_hosts().reachable
 
-    def _local_clients(self) -> list[Client]:
+    def _local_clients(self) -> list[ServiceClient]:
         return attachments_to_clients(self._containers.attachments())
 
     def _container_addresses(self) -> Collection[IPAddress]:

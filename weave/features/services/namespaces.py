@@ -27,7 +27,7 @@ _IFREQ = struct.Struct("16sH6s16x")
 
 
 @dataclass(frozen=True, slots=True)
-class Client:
+class ServiceClient:
     """A container, or the host itself, with the addresses from which it connects to services."""
 
     container: str
@@ -51,38 +51,40 @@ class Client:
         return next((address for address in addresses if vip in address.network), addresses[0]).ip
 
 
-def attachments_to_clients(attachments: Iterable[ContainerAttachment]) -> list[Client]:
+def attachments_to_clients(attachments: Iterable[ContainerAttachment]) -> list[ServiceClient]:
     """Return the containers whose network namespace is known. A container with several interfaces is one client."""
-    clients: dict[str, Client] = {}
+    clients: dict[str, ServiceClient] = {}
     for attachment in attachments:
         if (known := clients.get(attachment.container)) is not None and known.netns == attachment.netns:
             clients[attachment.container] = replace(known, addresses=(*known.addresses, *attachment.addresses))
         elif attachment.netns is not None:
-            clients[attachment.container] = Client(
+            clients[attachment.container] = ServiceClient(
                 attachment.container, attachment.interface, attachment.mac, attachment.addresses, attachment.netns
             )
     return [*clients.values()]
 
 
 async def run_in_client_namespaces(
-    clients: Iterable[Client], job: Callable[[Client, Netlink], T]
-) -> dict[Client, T | WeaveError]:
+    clients: Iterable[ServiceClient], job: Callable[[ServiceClient, Netlink], T]
+) -> dict[ServiceClient, T | WeaveError]:
     """Run a short job in the network namespace of each client; return each client's result or error.
 
     The job receives a netfilter netlink socket of that namespace.
     """
     waiting = list(clients)
-    results = dict[Client, T | WeaveError]()
+    results = dict[ServiceClient, T | WeaveError]()
     batch_size = max_concurrent_operations("namespaces", BATCH_SIZE, descriptors_each=2)
     for start in range(0, len(waiting), batch_size):
         results |= await _run_batch(waiting[start : start + batch_size], job)
     return results
 
 
-async def _run_batch(clients: Iterable[Client], job: Callable[[Client, Netlink], T]) -> dict[Client, T | WeaveError]:
-    results: dict[Client, T | WeaveError] = {}
+async def _run_batch(
+    clients: Iterable[ServiceClient], job: Callable[[ServiceClient, Netlink], T]
+) -> dict[ServiceClient, T | WeaveError]:
+    results: dict[ServiceClient, T | WeaveError] = {}
     with ExitStack() as opened:
-        descriptors: dict[Client, int] = {}
+        descriptors: dict[ServiceClient, int] = {}
         for client in clients:
             try:
                 descriptors[client] = opened.enter_context(namespace(client.netns))

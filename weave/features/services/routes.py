@@ -15,7 +15,7 @@ from weave.api.services import (
     parse_port,
     render_services,
 )
-from weave.features.services.controller import Services
+from weave.features.services.controller import ServiceController
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
 _SERVICE_FIELDS = (
@@ -68,50 +68,50 @@ _SERVICE_FIELDS = (
 )
 
 
-async def _list_services(controller: Services, _call: ApiCall) -> ApiReply:
+async def _list_services(controller: ServiceController, _call: ApiCall) -> ApiReply:
     services = controller.reports()
     return ApiReply(render_services(services), services)
 
 
-async def _add_service(controller: Services, call: ApiCall) -> ApiReply:
+async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply:
     name = call.path_parameters["service"]
-    ports = tuple(map(parse_port, call.texts("ports")))
+    ports = tuple(map(parse_port, call.list_argument("ports")))
     check = apply_health_check_options(
-        parse_health_check(call.text("check") or "", ports),
-        call.text("check_host"),
-        call.number("check_interval"),
-        call.number("check_timeout"),
+        parse_health_check(call.text_argument("check") or "", ports),
+        call.text_argument("check_host"),
+        call.int_argument("check_interval"),
+        call.int_argument("check_timeout"),
     )
     service = await controller.add(
         ServiceSpec(
             name,
             ports,
-            call.text("of") or name,
+            call.text_argument("of") or name,
             check,
             call.flag("sticky"),
             call.flag("near"),
-            parse_external_ips([*call.texts("external_ips"), *call.texts("outside")]),
+            parse_external_ips([*call.list_argument("external_ips"), *call.list_argument("outside")]),
             read_owner_policy(call),
         ),
-        parse_address_requests(call.texts("addresses")),
+        parse_address_requests(call.list_argument("addresses")),
     )
     return ApiReply("\n".join(service["Addresses"]) + "\n", service)
 
 
-async def _remove_service(controller: Services, call: ApiCall) -> ApiReply:
+async def _remove_service(controller: ServiceController, call: ApiCall) -> ApiReply:
     await controller.remove(call.path_parameters["service"])
     return DONE
 
 
-async def _drain_backend(controller: Services, call: ApiCall) -> ApiReply:
+async def _drain_backend(controller: ServiceController, call: ApiCall) -> ApiReply:
     return ApiReply(
         value=await controller.drain(
-            call.path_parameters["service"], call.text("container") or "", is_drained=not call.flag("undo")
+            call.path_parameters["service"], call.text_argument("container") or "", is_drained=not call.flag("undo")
         )
     )
 
 
-def operations(controller: Services) -> tuple[Operation, ...]:
+def operations(controller: ServiceController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -130,7 +130,7 @@ def operations(controller: Services) -> tuple[Operation, ...]:
             "the service IPs, which a change keeps, or the service as JSON",
             openapi_tag="services",
             deadline_s=WAIT_DEADLINE_S,
-            may_wait=True,
+            may_wait_for_peers=True,
             fields=_SERVICE_FIELDS,
         ),
         Operation(
@@ -141,7 +141,7 @@ def operations(controller: Services) -> tuple[Operation, ...]:
             "the service as JSON",
             openapi_tag="services",
             deadline_s=WAIT_DEADLINE_S,
-            may_wait=True,
+            may_wait_for_peers=True,
             fields=(
                 ArgumentSpec(
                     "container",

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from weave.addresses import IPAddress
 from weave.errors import WeaveError
 from weave.features.services.gossip import Backend, Service
-from weave.features.services.namespaces import Client, run_in_client_namespaces
+from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.system.resources import raise_if_exhausted
 from weave.system.tcp_sockets import TCP_ESTABLISHED, TcpSocket, read_tcp_sockets
 
@@ -14,7 +14,7 @@ Sockets = Counter[tuple[IPAddress, int]]
 """The number of established sockets at each local address and port."""
 
 
-async def read_established_sockets(containers: Iterable[Client]) -> Sockets:
+async def read_established_sockets(containers: Iterable[ServiceClient]) -> Sockets:
     """Read the sockets of these containers. A container whose network namespace has ended has none."""
     sockets = Sockets()
     for result in (await run_in_client_namespaces(containers, lambda _client, _netlink: read_tcp_sockets())).values():

@@ -19,7 +19,7 @@ from weave.features.balancing.frontend_table import Changes, FrontendTable
 from weave.features.balancing.host_table import read_table
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, build_table
-from weave.features.services.namespaces import Client, run_in_client_namespaces
+from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.logs import fields
 from weave.net.host.namespace import namespace
 from weave.netlink.codec import Message
@@ -75,14 +75,14 @@ class ClientBalancerTables:
     """Owns the table `weave_services` in each container."""
 
     def __init__(self) -> None:
-        self.problems: dict[Client, str] = {}
+        self.problems: dict[ServiceClient, str] = {}
         """The containers that cannot reach services, with the reason."""
         self.load_error: WeaveError | None = None
         """The `nft` error from loading a table during the last `apply` or `repair`."""
-        self._tables: dict[Client, _ContainerTable] = {}
+        self._tables: dict[ServiceClient, _ContainerTable] = {}
         self._has_tracked_all = False
         self._lock = trio.Lock()
-        self._unscanned: set[Client] = set()
+        self._unscanned: set[ServiceClient] = set()
         """The containers that may have flows from before the DNAT rules of their frontend."""
         self.conntrack = Reconciler(
             "services-conntrack",
@@ -100,15 +100,15 @@ class ClientBalancerTables:
         )
 
     @property
-    def clients(self) -> list[Client]:
+    def clients(self) -> list[ServiceClient]:
         """Return the containers whose load balancer table is loaded."""
         return [client for client, table in self._tables.items() if table.load_state is TableLoadState.LOADED]
 
-    def frontend_table(self, client: Client) -> FrontendTable:
+    def frontend_table(self, client: ServiceClient) -> FrontendTable:
         """Return the frontends and backends in a container's load balancer table."""
         return self._tables[client].frontend_table
 
-    def can_update_incrementally(self, client: Client) -> bool:
+    def can_update_incrementally(self, client: ServiceClient) -> bool:
         """Return whether a container's table can be updated incrementally, rather than reloaded."""
         return self._tables[client].can_update_incrementally
 
@@ -117,7 +117,7 @@ class ClientBalancerTables:
         for table in self._tables.values():
             table.can_update_incrementally = False
 
-    async def track_clients(self, clients: Collection[Client], *, is_complete: bool) -> None:
+    async def track_clients(self, clients: Collection[ServiceClient], *, is_complete: bool) -> None:
         """Start tracking new containers, and adopt any load balancer table that they already have.
 
         With `is_complete`, stop tracking the containers that are not in `clients`.
@@ -138,7 +138,7 @@ class ClientBalancerTables:
                 self._tables = {client: self._tables[client] for client in clients}
                 self.problems = {client: reason for client, reason in self.problems.items() if client in self._tables}
 
-    async def apply(self, changes: Mapping[Client, Changes]) -> None:
+    async def apply(self, changes: Mapping[ServiceClient, Changes]) -> None:
         """Apply frontend changes to the load balancer table of each container in `changes`."""
         for client in changes:  # in case this task is cancelled while it waits for the lock
             self._tables[client].can_update_incrementally = False
@@ -187,8 +187,8 @@ class ClientBalancerTables:
                 self._tables[client].load_state = TableLoadState.OUTDATED
             await self._load_tables(self._tables)
 
-    async def _run_transactions(self, transactions: Mapping[Client, Iterable[list[Message]]]) -> None:
-        def transact(client: Client, netlink: Netlink) -> None:
+    async def _run_transactions(self, transactions: Mapping[ServiceClient, Iterable[list[Message]]]) -> None:
+        def transact(client: ServiceClient, netlink: Netlink) -> None:
             for transaction in transactions[client]:
                 netlink.transact(transaction, "update the backends of services")
 
@@ -198,7 +198,7 @@ class ClientBalancerTables:
             if error is None:
                 self._tables[client].load_state = TableLoadState.LOADED
 
-    async def _load_tables(self, clients: Iterable[Client]) -> None:
+    async def _load_tables(self, clients: Iterable[ServiceClient]) -> None:
         """Load each missing or outdated container table with `nft`.
 
         A new table is loaded empty and then filled through netlink, which is faster.
@@ -210,7 +210,7 @@ class ClientBalancerTables:
             table.load_state = TableLoadState.OUTDATED
             try:
                 await self._run_nft(
-                    client, partial(load_table, content=table.frontend_table.frontends, is_filled=not is_new)
+                    client, partial(load_services_table, content=table.frontend_table.frontends, is_filled=not is_new)
                 )
             except WeaveError as exc:
                 self._record_failure(client, exc)
@@ -221,7 +221,7 @@ class ClientBalancerTables:
             await self._run_transactions({client: table.frontend_table.initial_fill_transactions()} if is_new else {})
             self._request_conntrack_scan(client, table.frontend_table.frontends)
 
-    def _request_conntrack_scan(self, client: Client, frontends: Iterable[Frontend]) -> None:
+    def _request_conntrack_scan(self, client: ServiceClient, frontends: Iterable[Frontend]) -> None:
         """Request a conntrack scan for newly loaded frontends. TCP needs none: an untranslated connect fails soon."""
         if any(frontend.protocol == "udp" for frontend in frontends):
             self._unscanned.add(client)
@@ -242,7 +242,7 @@ class ClientBalancerTables:
                     extra=fields(container=short_id(client.container), reason=error),
                 )
 
-    async def _run_nft(self, client: Client, job: Callable[[int], Awaitable[None]]) -> None:
+    async def _run_nft(self, client: ServiceClient, job: Callable[[int], Awaitable[None]]) -> None:
         with namespace(client.netns) as descriptor:
             if error := (await run_in_client_namespaces([client], lambda _client, _netlink: None))[client]:
                 raise EnvironmentFailure(str(error))  # the path now names the namespace of another process
@@ -252,7 +252,7 @@ class ClientBalancerTables:
                 self.load_error = exc
                 raise
 
-    def _record_failure(self, client: Client, error: WeaveError) -> None:
+    def _record_failure(self, client: ServiceClient, error: WeaveError) -> None:
         table = self._tables[client]
         now = trio.current_time()
         if table.failing_since is None:
@@ -268,7 +268,7 @@ class ClientBalancerTables:
             )
 
 
-async def load_table(descriptor: int, content: Assignments, *, is_filled: bool = True) -> None:
+async def load_services_table(descriptor: int, content: Assignments, *, is_filled: bool = True) -> None:
     """Create or replace the table `weave_services` in a network namespace, in one transaction."""
     await nft.load(
         replace_commands(_build_table(content, is_filled=is_filled)),
@@ -284,7 +284,7 @@ async def _delete_table(descriptor: int) -> None:
     )
 
 
-def _adopt_table(_client: Client, netlink: Netlink) -> _ContainerTable:
+def _adopt_table(_client: ServiceClient, netlink: Netlink) -> _ContainerTable:
     with (kernel := Nftables()).keep_socket_open():
         if kernel.table_schema(SERVICES) is None:
             return _ContainerTable()

@@ -106,7 +106,7 @@ def delete_closed_entries(
 
     def is_closed(entry: NatEntry) -> bool:
         return (
-            entry.address in vips
+            entry.original_destination in vips
             and nat_entries.is_masqueraded_tcp(entry)
             and nat_entries.needs_handover(entry, local_addresses, ranges)
             and entry.original_tuple not in still_open

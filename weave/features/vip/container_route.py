@@ -25,7 +25,7 @@ async def routes_through_weave(attachment: ContainerAttachment, destination: IPA
     def look_up(_index: int, _cleanup: ExitStack) -> bool:
         with Netlink() as netlink:
             route = read_route(netlink.query(get_route(destination), f"look up the route to {destination}"))
-            return route is not None and link_by_index(netlink, route.device).name == attachment.interface
+            return route is not None and link_by_index(netlink, route.ifindex).name == attachment.interface
 
     if attachment.netns is None:
         return False

@@ -305,7 +305,7 @@ class DnatController:
         self._were_tables_missing = loads != self.return_tables.changes
 
     def _warnings(self) -> Iterable[Finding]:
-        if self.return_tables.loaded_table(VIP_RETURN_PATH) and self.return_tables.kernel.element_keys(
+        if self.return_tables.loaded_table(VIP_RETURN_PATH) and self.return_tables.nft_client.element_keys(
             VIP_RETURN_PATH, OVERFLOW
         ):
             yield codes.RETURN_PATH_FULL.finding(limit=MAX_NEXT_HOPS)

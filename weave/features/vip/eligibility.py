@@ -63,7 +63,7 @@ class LanSnapshot:
         self.bridge_index = next((device.index for device in devices if device.name == bridge), 0)
         self.expiring = [address for address in addresses if address.is_vip]
         """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
-        present = [address for address in addresses if not address.is_vip and address.index in self._devices]
+        present = [address for address in addresses if not address.is_vip and address.ifindex in self._devices]
         self.on_ipvs = frozenset(
             address.interface.ip for address in present if self._interface_name(address) == IPVS_DEVICE
         )
@@ -83,11 +83,11 @@ class LanSnapshot:
             for address in self._connected
             if route.gateway is None
             and route.destination.prefixlen
-            and (route.device, route.destination.version) == (address.index, address.interface.version)
+            and (route.ifindex, route.destination.version) == (address.ifindex, address.interface.version)
             and address.interface.network.num_addresses == 1
             and address.interface.ip in route.destination
         ]
-        addressed = [self._devices[address.index] for address in self._connected]
+        addressed = [self._devices[address.ifindex] for address in self._connected]
         self.macs = tuple(
             dict.fromkeys(
                 device.mac
@@ -98,7 +98,7 @@ class LanSnapshot:
         """The MACs of all Ethernet interfaces except bridge and bond ports; interfaces with an address come first."""
 
     def _interface_name(self, address: Address) -> str:
-        return self._devices[address.index].name
+        return self._devices[address.ifindex].name
 
     def find_nic(self, vip: IPAddress) -> Nic | Reason:
         """Return the NIC for a VIP, or the reason why there is none."""
@@ -108,8 +108,8 @@ class LanSnapshot:
         for subnet, address in self._subnets:
             if vip not in subnet:
                 continue
-            device = self._devices[address.index]
-            if address.index == self.bridge_index:
+            device = self._devices[address.ifindex]
+            if address.ifindex == self.bridge_index:
                 return Reason(ReasonCode.CONTAINER_SUBNET)
             if role := self.describe_reserved_address(vip):
                 return Reason(ReasonCode.RESERVED_ADDRESS, (role,))

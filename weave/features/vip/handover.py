@@ -283,7 +283,7 @@ class ConnectionHandover:
             entries = _parse_entries(request["add"])
             await self._run_in_thread(conntrack.import_entries, entries)
             for entry in filter(is_masqueraded_tcp, entries):
-                self._received.setdefault(entry.address, set()).add(entry.original_tuple)
+                self._received.setdefault(entry.original_destination, set()).add(entry.original_tuple)
             if any(entry.protocol == IPPROTO_UDP and entry.is_dnat for entry in entries):
                 self.on_udp_imported()
         elif "incoming" in request:

@@ -138,7 +138,7 @@ def end_vip_lease(netlink: Netlink) -> None:
     """Stop the kernel from answering ARP and NDP for the VIPs that a stopped router has kept."""
     _run_deletions(
         netlink,
-        [messages.delete_address(address.index, address.interface) for address in read_lan(netlink, "").expiring],
+        [messages.delete_address(address.ifindex, address.interface) for address in read_lan(netlink, "").expiring],
     )
 
 
@@ -175,7 +175,7 @@ def read_vip_routes(netlink: Netlink) -> dict[IPAddress, int]:
         for version in enabled_ip_versions()
         for body in netlink.dump(vips.dump_routes(version), "list the routes of VIPs")
     )
-    return {route.destination.network_address: route.device for route in routes if route is not None}
+    return {route.destination.network_address: route.ifindex for route in routes if route is not None}
 
 
 def remove_stale_vips(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: int, legacy: Sequence[Address]) -> None:
@@ -193,7 +193,7 @@ def remove_stale_vips(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: i
     _run_deletions(
         netlink,
         [
-            *(messages.delete_address(address.index, address.interface) for address in legacy),
+            *(messages.delete_address(address.ifindex, address.interface) for address in legacy),
             *(
                 vips.delete_proxy_neighbour(proxy.device, proxy.address)
                 for proxy in proxies

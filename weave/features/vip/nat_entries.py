@@ -25,7 +25,7 @@ MAX_TIMEOUT_S = 86400
 
 def vip_of(entry: NatEntry) -> IPAddress:
     """Return the address that an external machine uses for this connection: an external IP or an egress IP."""
-    return entry.address if entry.is_dnat else entry.source
+    return entry.original_destination if entry.is_dnat else entry.source
 
 
 def needs_handover(entry: NatEntry, local_addresses: Collection[IPAddress], ranges: Iterable[IPNetwork]) -> bool:
@@ -143,7 +143,7 @@ def encode_entries(entries: Iterable[NatEntry]) -> bytes:
             entry.has_seen_reply,
             int(recency_score(entry)),
             entry.client_address.packed,
-            entry.address.packed,
+            entry.original_destination.packed,
             entry.server_address.packed,
             entry.source.packed,
             entry.client_port,

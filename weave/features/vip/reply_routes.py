@@ -104,7 +104,7 @@ class ReplyRoutes:
         if is_resync or uplinks != before:
             due = self._read_due
             self._read_due = 0.0  # if this pass fails, the retry writes everything again
-            had_table = before is None and self._table.kernel.table_schema(UPLINKS) is not None
+            had_table = before is None and self._table.nft_client.table_schema(UPLINKS) is not None
             _sync_rules_and_routes(
                 uplinks, _all_routing_table_keys() if had_table else map(_routing_table_key, before or ()), self._bridge
             )
@@ -129,7 +129,7 @@ class ReplyRoutes:
 
     def _learn_gateway(self, uplink: Uplink) -> IPAddress | None:
         """Infer an uplink's gateway from the source MAC of inbound packets. Return None if several MACs were seen."""
-        macs = [key[:6].hex(":") for key in self._table.kernel.element_keys(UPLINKS, uplink.gateway_mac_set_name)]
+        macs = [key[:6].hex(":") for key in self._table.nft_client.element_keys(UPLINKS, uplink.gateway_mac_set_name)]
         if len(macs) > 1:
             return None
         previous = next(

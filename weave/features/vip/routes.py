@@ -17,7 +17,7 @@ OWNER_FIELDS = (
 
 def read_owner_policy(call: ApiCall) -> OwnerPolicy:
     """Parse the preferred and excluded VIP owners (`OWNER_FIELDS`) of an API request."""
-    return parse_owner_policy(call.texts("prefer_hosts"), call.texts("exclude_hosts"))
+    return parse_owner_policy(call.list_argument("prefer_hosts"), call.list_argument("exclude_hosts"))
 
 
 async def _update_load_balancers(controller: LoadBalancers, call: ApiCall) -> ApiReply:

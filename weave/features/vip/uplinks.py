@@ -67,7 +67,7 @@ def find_uplinks(
     gateway is None if it is not yet known.
     """
     primary = {
-        (route.device, route.destination.version)
+        (route.ifindex, route.destination.version)
         for route in routes
         if route.table == main_table and not route.destination.prefixlen
     }
@@ -85,7 +85,7 @@ def find_uplinks(
                     route
                     for route in routes
                     if route.gateway is not None
-                    and (route.device, route.gateway.version) == key
+                    and (route.ifindex, route.gateway.version) == key
                     and not 0 < route.table - FIRST_TABLE <= MAX_UPLINKS
                 ),
                 key=lambda route: route.destination.prefixlen,
@@ -105,13 +105,13 @@ def _on_link_subnets(
     """Yield the ifindex and subnet of each address. With DHCPv6, the address is a /128 in an on-link route."""
     for address in addresses:
         if address.interface.network.num_addresses > 1:
-            yield address.index, address.interface.network
+            yield address.ifindex, address.interface.network
             continue
         for route in routes:
-            is_on_link = (route.table, route.device, route.gateway) == (main_table, address.index, None)
+            is_on_link = (route.table, route.ifindex, route.gateway) == (main_table, address.ifindex, None)
             is_subnet = 0 < route.destination.prefixlen < route.destination.max_prefixlen
             if is_on_link and is_subnet and address.interface.ip in route.destination:
-                yield address.index, route.destination
+                yield address.ifindex, route.destination
 
 
 def is_routing_change(notification: KernelReply) -> bool:

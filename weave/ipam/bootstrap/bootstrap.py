@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 from weave.addresses import IPNetwork
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
-from weave.ipam.bootstrap.modes import Consensus, InitMode, Observer, Seed
+from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, SeedMode
 from weave.ipam.bootstrap.paxos import Paxos, Vote
 from weave.ipam.encoding.codec import encode_vote
 from weave.ipam.encoding.entries import (
@@ -54,7 +54,7 @@ class RingBootstrap:
         rng: "Random",
         outbox: PendingEffects,
     ) -> None:
-        self.paxos = Paxos(local_peer, mode.expected if isinstance(mode, Consensus) else 0, vote, rng)
+        self.paxos = Paxos(local_peer, mode.expected if isinstance(mode, ConsensusMode) else 0, vote, rng)
         self.free_space_hints: dict[PeerName, FreeSpaceEntry] = {}
         self.targets: frozenset[PeerName] = frozenset()
         """The peers that the operator configured this peer to connect to."""
@@ -114,7 +114,7 @@ class RingBootstrap:
             self.paxos.step(now)
             initial = self._choose_ring(is_synced)
         self._publish_vote(is_over=initial is not None)
-        is_waiting = is_needed and isinstance(self.mode, Observer) and initial is None
+        is_waiting = is_needed and isinstance(self.mode, ObserverMode) and initial is None
         self._outbox.publish(self._keys.observer, encode_observer(self._address_range.network) if is_waiting else None)
         if initial is not None:
             self._outbox.persist(self._rows.put_initial_allocation(initial))
@@ -137,7 +137,7 @@ class RingBootstrap:
 
     def _choose_ring(self, is_synced: bool) -> InitialAllocation | None:
         """Return the initial allocation of the ring to join, or None if there is no ring yet."""
-        if isinstance(self.mode, Seed):
+        if isinstance(self.mode, SeedMode):
             return InitialAllocation.divide_among(self._address_range.network, self.mode.names)
         local = {
             initial.ring_id: initial for initial in self._published_allocations() if self._matches_local_range(initial)

@@ -10,7 +10,7 @@ from functools import cached_property
 from hashlib import blake2b
 
 from weave.addresses import IPNetwork
-from weave.ipam.blocks import Block
+from weave.ipam.blocks import AddressBlock
 from weave.names import PeerName
 
 RING_ID_BYTES = 8
@@ -40,17 +40,17 @@ class InitialAllocation:
         """Return the sort key that breaks a tie between competing rings: the initial peer count, then the ring id."""
         return len(self.peers), self.ring_id
 
-    def initial_blocks(self) -> list[tuple[Block, PeerName]]:
+    def initial_blocks(self) -> list[tuple[AddressBlock, PeerName]]:
         """Return the blocks and their first owners, in the order of the addresses.
 
         Each peer gets one block; the sizes differ at most by a factor of two. If there are more peers than addresses,
         the last peers get no block and must request space later.
         """
-        whole = Block(int(self.network.network_address), self.network.num_addresses)
+        whole = AddressBlock(int(self.network.network_address), self.network.num_addresses)
         return list(_divide(whole, self.peers))
 
 
-def _divide(block: Block, peers: Sequence[PeerName]) -> Iterator[tuple[Block, PeerName]]:
+def _divide(block: AddressBlock, peers: Sequence[PeerName]) -> Iterator[tuple[AddressBlock, PeerName]]:
     if len(peers) == 1 or block.size == 1:
         yield block, peers[0]
         return

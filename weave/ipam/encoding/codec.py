@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from weave import wire
 from weave.addresses import IPNetwork, parse_network
 from weave.errors import LocalError, RemoteError
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import RING_ID_BYTES, InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.limits import MAX_SEED_PEERS, MAX_VERSION
@@ -66,12 +66,12 @@ def decode_network(value: object, address_range: AllocationRange) -> IPNetwork:
     return network
 
 
-def encode_block(address_range: AllocationRange, block: Block) -> bytes:
+def encode_block(address_range: AllocationRange, block: AddressBlock) -> bytes:
     """Encode a block: its first address and its prefix length."""
     return block.start.to_bytes(address_range.address_bytes) + bytes([address_range.prefix_length(block)])
 
 
-def decode_block(address_range: AllocationRange, value: object) -> Block:
+def decode_block(address_range: AllocationRange, value: object) -> AddressBlock:
     """Decode a block within the range."""
     encoded = wire.expect_bytes(value, "block", size=address_range.address_bytes + 1)
     if encoded[-1] > address_range.bits:
@@ -80,7 +80,7 @@ def decode_block(address_range: AllocationRange, value: object) -> Block:
     size = 1 << (address_range.bits - encoded[-1])
     if not address_range.contains_block(start, size):
         raise RemoteError("invalid address block: outside the IP allocation range")
-    return Block(start, size)
+    return AddressBlock(start, size)
 
 
 # --- ranges ---------------------------------------------------------------------------------------------------------
@@ -91,7 +91,7 @@ def range_fields(range_: Range) -> list[wire.Plain]:
     return [peer_name_to_bytes(range_.owner), range_.version, peer_name_to_bytes(range_.writer)]
 
 
-def decode_range(block: Block, values: Sequence[object]) -> Range:
+def decode_range(block: AddressBlock, values: Sequence[object]) -> Range:
     """Decode the ring record of `block` from its fields: owner, version and writer."""
     owner, version, writer = values
     return Range(

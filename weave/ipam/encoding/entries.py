@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 from weave import wire
 from weave.addresses import IPNetwork, ip_network
-from weave.ipam.blocks import AllocationRange, Block
+from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding import codec
@@ -31,7 +31,7 @@ RANGE_PREFIX = b"t"
 class RangeEntry:
     """A gossip entry that says who owns one address block. `range` is None if the peer has withdrawn the entry."""
 
-    block: Block
+    block: AddressBlock
     ring_id: bytes = b""
     range: Range | None = None
 
@@ -94,7 +94,7 @@ class GossipKeyCodec:
         self._address_range = address_range
         self._range_length = len(RANGE_PREFIX) + address_range.address_bytes + 1
 
-    def range_key(self, block: Block) -> bytes:
+    def range_key(self, block: AddressBlock) -> bytes:
         """Return the gossip key for the ring record of an address block."""
         return RANGE_PREFIX + codec.encode_block(self._address_range, block)
 
@@ -116,7 +116,7 @@ class GossipKeyCodec:
             return RingTiebreakEntry(value is not None)
         return None
 
-    def _decode_range(self, block: Block, value: bytes | None) -> RangeEntry:
+    def _decode_range(self, block: AddressBlock, value: bytes | None) -> RangeEntry:
         if value is None:
             return RangeEntry(block)
         ring_id, *rest = codec.expect_fields(wire.unpack(value), "range", 4)

@@ -37,7 +37,7 @@ class RequestSpace:
     nonce: int
     low: int
     high: int
-    is_in_use: bool = False
+    is_used_by_sender: bool = False
     """Whether the sender's containers already use all these addresses; older versions ignore this field."""
 
 
@@ -62,10 +62,13 @@ class DenySpace:
 
 @dataclass(frozen=True, slots=True)
 class RingViewRequest:
-    """A request for the receiver's view of the IPAM ranges that `peer` owns; used for takeover, handover and sync."""
+    """A request for the receiver's view of the IPAM ranges that `range_owner` owns.
+
+    It is used for takeover, handover and sync.
+    """
 
     nonce: int
-    peer: PeerName
+    range_owner: PeerName
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +77,7 @@ class RingViewResponse:
 
     nonce: int
     ranges: tuple[Range, ...]
-    in_use: tuple[tuple[int, int], ...] = ()
+    in_use_intervals: tuple[tuple[int, int], ...] = ()
     """Half-open intervals covering the requested peer's in-use addresses, as known to the sender. The intervals may
     include unused addresses. Older versions neither send nor read this field.
     """
@@ -115,15 +118,15 @@ def _encode_body(address_range: AllocationRange, message: Message) -> tuple[int,
     match message:
         case RequestSpace():
             bounds = _encode_interval(address_range, message.low, message.high)
-            return _REQUEST, [*bounds, True] if message.is_in_use else bounds
+            return _REQUEST, [*bounds, True] if message.is_used_by_sender else bounds
         case GrantSpace():
             return _GRANT, [_encode_ranges(address_range, message.ranges)]
         case DenySpace():
             return _DENY, [int(message.reason), message.owner_id, _encode_ranges(address_range, message.ranges)]
         case RingViewRequest():
-            return _VIEW_REQUEST, [peer_name_to_bytes(message.peer)]
+            return _VIEW_REQUEST, [peer_name_to_bytes(message.range_owner)]
         case RingViewResponse():
-            intervals = [_encode_interval(address_range, *interval) for interval in message.in_use]
+            intervals = [_encode_interval(address_range, *interval) for interval in message.in_use_intervals]
             return _VIEW, [_encode_ranges(address_range, message.ranges), *([intervals] if intervals else [])]
         case HandoverMessage():
             return _HANDOVER, [_encode_ranges(address_range, message.ranges)]

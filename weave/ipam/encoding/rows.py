@@ -65,7 +65,7 @@ class RowCodec:
 
     def put_allocation(self, address: int, allocation: Allocation) -> Change:
         """Return the database write that stores the allocation of an address."""
-        value = wire.pack([allocation.owner_id, allocation.prefix])
+        value = wire.pack([allocation.owner_id, allocation.prefix_length])
         return Put(self._used, address.to_bytes(self._address_range.address_bytes), value)
 
     def put_reservation(self, address: int, peer: PeerName) -> Change:

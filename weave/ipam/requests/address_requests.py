@@ -26,7 +26,7 @@ class AddressRequest:
     """The name under which the address is allocated: a container id, or a fixed name for the host itself."""
     low: int
     high: int
-    prefix: int
+    prefix_length: int
     subnet: IPNetwork
     claimed_address: IPInterface | None = None
     """The only acceptable address; None if any address will do."""
@@ -155,10 +155,10 @@ class AddressRequests:
 
     def allocate_address(self, address_request: AddressRequest, address: int) -> IPInterface:
         """Allocate an address to the request's owner (`ident`)."""
-        allocation = Allocation(address_request.owner_id, address_request.prefix)
+        allocation = Allocation(address_request.owner_id, address_request.prefix_length)
         self._space.allocate(address, allocation)
         self._outbox.persist([self._rows.put_allocation(address, allocation)])
-        return self._address_range.to_interface(address, address_request.prefix)
+        return self._address_range.to_interface(address, address_request.prefix_length)
 
     def is_outside_ipam_range(self, address_request: AddressRequest) -> bool:
         """Return whether the requested static IP lies outside the IPAM range, so that no peer owns it."""
@@ -200,7 +200,7 @@ class AddressRequests:
     def complete(self, request: int, outcome: Outcome) -> None:
         """Answer a request, and remove the request from the pending queue."""
         self.pending.pop(request, None)
-        self._outbox.answer(request, outcome)
+        self._outbox.queue_request_result(request, outcome)
 
     # --- releasing -----------------------------------------------------------------------------------------------
 
@@ -217,7 +217,7 @@ class AddressRequests:
         for allocated_address in allocated:
             self._space.release(allocated_address, now + FREED_HOLD_S)
         self._outbox.persist([self._rows.delete_address(allocated_address) for allocated_address in allocated])
-        self._outbox.answer(request, None)
+        self._outbox.queue_request_result(request, None)
 
     def fail_pending(self, reason: str) -> None:
         """Fail all pending requests with this reason."""

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from weave.ipam.blocks import Block, blocks_between
+from weave.ipam.blocks import AddressBlock, blocks_between
 from weave.ipam.encoding.messages import DenySpace, GrantSpace, RequestSpace, SpaceDenialReason
 from weave.ipam.limits import MAX_CACHED_GRANTS, MAX_ENTRIES_PER_MESSAGE, MAX_RECLAIM, MAX_WRITTEN
 from weave.ipam.ownership import RingOwnership
@@ -39,7 +39,9 @@ class SpaceGranter:
         if known is not None:
             return known
         given = (
-            self._grant_reclaimed_ranges(peer, request) if request.is_in_use else self._transfer_block(peer, request)
+            self._grant_reclaimed_ranges(peer, request)
+            if request.is_used_by_sender
+            else self._transfer_block(peer, request)
         )
         if not given:
             return self._deny(request)
@@ -76,7 +78,7 @@ class SpaceGranter:
         blocks = islice(self._transferable_blocks(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
         return [self._ownership.ring.transfer(segment, block, peer, self._local_peer) for segment, block in blocks]
 
-    def _transferable_blocks(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[RingSegment, Block]]:
+    def _transferable_blocks(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[RingSegment, AddressBlock]]:
         """Yield the CIDR blocks between `low` and `high` that this peer owns and can transfer to `peer`.
 
         The blocks contain no IP that is in use on this host, or on a reachable host other than `peer`. Each block is

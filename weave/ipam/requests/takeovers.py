@@ -63,20 +63,20 @@ class RangeTakeovers:
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
     def answer_ring_view_request(self, source: PeerName, query: RingViewRequest) -> RingViewResponse | DenySpace:
-        """Answer a `RingViewRequest` with the known ring records, starting with those that `query.peer` owns or wrote.
+        """Return the known ring records; those that `query.range_owner` owns or wrote come first.
 
-        The sender is either taking over the ranges of `query.peer` or syncing its own ranges. If the sender and this
-        peer are taking over the same ranges, the peer with the lower name aborts its takeover.
+        The sender is either taking over the ranges of `query.range_owner` or syncing its own ranges. If the sender and
+        this peer are taking over the same ranges, the peer with the lower name aborts its takeover.
         """
         for request, takeover in list(self._takeovers.items()):
-            if takeover.peer == query.peer and source != query.peer:
+            if takeover.peer == query.range_owner and source != query.range_owner:
                 if source < self._local_peer:
                     return DenySpace(query.nonce, SpaceDenialReason.IN_USE)
                 self._abort(request, source)
         ranges = sorted(
-            self._ownership.ring.ranges(), key=lambda range_: query.peer not in (range_.owner, range_.writer)
+            self._ownership.ring.ranges(), key=lambda range_: query.range_owner not in (range_.owner, range_.writer)
         )
-        in_use = self._used_intervals_of(query.peer) if query.peer == source else ()
+        in_use = self._used_intervals_of(query.range_owner) if query.range_owner == source else ()
         return RingViewResponse(query.nonce, tuple(ranges[: limits.MAX_ENTRIES_PER_MESSAGE]), in_use)
 
     def _used_intervals_of(self, peer: PeerName) -> tuple[tuple[int, int], ...]:

@@ -93,7 +93,7 @@ class ServiceExports:
     def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedSlice]]) -> None:
         exports = self._exports.snapshot()
         if self._sent is None or any(
-            endpoint_slice.service in exports for update in updates for endpoint_slice in update.values
+            endpoint_slice.service in exports for update in updates for endpoint_slice in update.old_and_new_values
         ):
             self._sync.trigger()
 

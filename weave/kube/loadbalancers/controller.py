@@ -96,7 +96,9 @@ class LoadBalancerController:
 
     def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedSlice]]) -> None:
         services = self._services.snapshot()
-        if any(endpoint_slice.service in services for update in updates for endpoint_slice in update.values):
+        if any(
+            endpoint_slice.service in services for update in updates for endpoint_slice in update.old_and_new_values
+        ):
             self._invalidate_desired_services()
 
     def _nodes_changed(self, _updates: Sequence[ObjectUpdate[NodeView]]) -> None:
@@ -125,7 +127,7 @@ class LoadBalancerController:
         sent, self._sent = self._sent, None  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             state = await self._router.send_load_balancers(message)
-        if not state.is_complete:  # the router has restarted
+        if not state.has_all_services:  # the router has restarted
             self._reconciler.trigger()
             return
         self._sent = desired

@@ -217,7 +217,7 @@ class ClusterDnsSync:
         self.services.subscribe(lambda updates: self._evict_cached_documents(update.key for update in updates))
         self.slices.subscribe(
             lambda updates: self._evict_cached_documents(
-                service_of(endpoint_slice) for update in updates for endpoint_slice in update.values
+                service_of(endpoint_slice) for update in updates for endpoint_slice in update.old_and_new_values
             )
         )
 

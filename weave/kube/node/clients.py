@@ -29,7 +29,7 @@ T = TypeVar("T")
 class ExternalIpState:
     """The state of the services' external IPs, as the local router reports it."""
 
-    is_complete: bool
+    has_all_services: bool
     """The router has the complete list of services."""
     announced_ips: frozenset[str]
     """The IPs that this node announces."""
@@ -82,7 +82,7 @@ class RouterClient(_UnixSocketClient):
         """Remove a DNS name."""
         await _run_in_thread(
             partial(
-                self._client.call,
+                self._client.request_or_raise,
                 "DELETE",
                 "name",
                 owner,
@@ -134,7 +134,7 @@ class RouterClient(_UnixSocketClient):
         """Give the host an address on the pod network, and masquerade the pods' outbound traffic."""
         await self._call("POST", "expose", body={"masquerade": True})
 
-    async def take_over(self, peer: str) -> None:
+    async def take_over_ranges(self, peer: str) -> None:
         """Take over the addresses of a dead peer, if that peer owned any addresses."""
         try:
             await self._call("DELETE", "peer", peer)
@@ -147,10 +147,14 @@ class RouterClient(_UnixSocketClient):
         await self._call("POST", "stop", body={"wipe": False})
 
     async def _request_json(self, method: str, path: str, body: Mapping[str, object] | None = None) -> object:
-        return await _run_in_thread(partial(self._client.value, method, path, body=body, timeout_s=STATUS_DEADLINE_S))
+        return await _run_in_thread(
+            partial(self._client.request_json, method, path, body=body, timeout_s=STATUS_DEADLINE_S)
+        )
 
     async def _call(self, method: str, *path: str, body: Mapping[str, object] | None = None) -> None:
-        await _run_in_thread(partial(self._client.call, method, *path, body=body, timeout_s=OPERATION_DEADLINE_S))
+        await _run_in_thread(
+            partial(self._client.request_or_raise, method, *path, body=body, timeout_s=OPERATION_DEADLINE_S)
+        )
 
 
 class PolicyClient(_UnixSocketClient):

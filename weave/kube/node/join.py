@@ -21,7 +21,7 @@ class SavedMembership:
     """The node's peer name; empty if it has none yet."""
     seed: tuple[str, ...]
     """The peers of the initial allocation; empty if the node's router has never started."""
-    range: str
+    ipam_range: str
     record_id: str
     """The id of the cluster record that this node last joined."""
 
@@ -30,22 +30,22 @@ class SavedMembership:
 class JoinInputs:
     """The inputs from which `decide_join_step` chooses how a node joins the cluster."""
 
-    peer: str
+    local_peer: str
     node: str
-    range: str
+    ipam_range: str
     saved_membership: SavedMembership
     record: ClusterMembershipRecord | None
-    nodes: Set[str]
+    node_names: Set[str]
     """All nodes of the cluster by name."""
-    ring_members: Set[str]
+    other_ready_nodes: Set[str]
     """The other Ready nodes that run weave. These nodes have an IPAM ring, even if the cluster record is missing."""
-    is_registered: bool
+    is_local_peer_registered: bool
     """This process has added the local peer to the record."""
-    waited_s: float
+    seconds_since_start: float
     """The time since this process started."""
     new_record_id: str
     """A random id for a new record."""
-    range_error: str = ""
+    ipam_range_error: str = ""
     """The error that makes the pod range unusable for a new cluster. An existing cluster keeps its range."""
 
 
@@ -61,7 +61,7 @@ class WriteClusterRecord:
 class StartRouter:
     """A join step: start the router with this IPAM seed (the peers that share the initial allocation)."""
 
-    seed: tuple[str, ...]
+    ipam_seed: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,42 +91,42 @@ Verdict: TypeAlias = WriteClusterRecord | StartRouter | ResetRouterState | Retry
 def decide_join_step(now: JoinInputs) -> Verdict:
     """Return this node's next step in joining the cluster."""
     record = now.record
-    if record is not None and record.range != now.range:
+    if record is not None and record.range != now.ipam_range:
         return RefuseJoin(
-            f"the range of this cluster is {record.range}, but this node has IPALLOC_RANGE={now.range}; use "
+            f"the range of this cluster is {record.range}, but this node has IPALLOC_RANGE={now.ipam_range}; use "
             "the same range on all nodes. To change it, see docs/kubernetes.md"
         )
-    if now.range_error and not now.saved_membership.seed and (record is None or not record.seed):
-        return RefuseJoin(now.range_error)
+    if now.ipam_range_error and not now.saved_membership.seed and (record is None or not record.seed):
+        return RefuseJoin(now.ipam_range_error)
     if record is None or (not record.seed and now.saved_membership.seed):
         return _decide_without_record(now, record)
     reason = _unusable_state_reason(now, record)
     if reason:
         return ResetRouterState(reason)
-    if not now.is_registered:
-        return WriteClusterRecord(add_member(record, now.peer, now.node), adds_local_peer=True)
+    if not now.is_local_peer_registered:
+        return WriteClusterRecord(add_member(record, now.local_peer, now.node), adds_local_peer=True)
     if record.seed:
         return StartRouter(record.seed)
-    missing = now.nodes - {member.node for member in record.members.values()}
-    if not missing or now.waited_s >= limits.BOOTSTRAP_WAIT_S:
-        return WriteClusterRecord(finalize_ipam_seed(record, now.nodes | {now.node}), adds_local_peer=False)
+    missing = now.node_names - {member.node for member in record.members.values()}
+    if not missing or now.seconds_since_start >= limits.BOOTSTRAP_WAIT_S:
+        return WriteClusterRecord(finalize_ipam_seed(record, now.node_names | {now.node}), adds_local_peer=False)
     return RetryJoin(f"waiting up to {limits.BOOTSTRAP_WAIT_S:g} s for {len(missing)} more nodes to register")
 
 
 def _decide_without_record(now: JoinInputs, record: ClusterMembershipRecord | None) -> Verdict:
     """Return the step that creates a new cluster's membership record, restores a lost record, or waits for one."""
     if now.saved_membership.seed:
-        base = create_record(now.new_record_id, now.range, now.saved_membership.seed)
+        base = create_record(now.new_record_id, now.ipam_range, now.saved_membership.seed)
         if record is not None:  # other nodes created a new record, but it has no seed, so no router uses it yet
             base = replace(record, seed=now.saved_membership.seed)
-        return WriteClusterRecord(add_member(base, now.peer, now.node), adds_local_peer=True)
-    if now.ring_members:
+        return WriteClusterRecord(add_member(base, now.local_peer, now.node), adds_local_peer=True)
+    if now.other_ready_nodes:
         return RetryJoin(
             "the cluster record is missing, but other nodes run; waiting until one of them restores it: "
-            + ", ".join(sorted(now.ring_members)[:5])
+            + ", ".join(sorted(now.other_ready_nodes)[:5])
         )
     return WriteClusterRecord(
-        add_member(create_record(now.new_record_id, now.range), now.peer, now.node), adds_local_peer=True
+        add_member(create_record(now.new_record_id, now.ipam_range), now.local_peer, now.node), adds_local_peer=True
     )
 
 
@@ -134,9 +134,11 @@ def _unusable_state_reason(now: JoinInputs, record: ClusterMembershipRecord) -> 
     """Return the reason to discard the router state on this node's disk; empty if the state is usable."""
     if now.saved_membership.seed and record.seed != now.saved_membership.seed:
         return "the cluster's IPAM ring differs from the ring on this node's disk"
-    is_member = now.peer in record.members
+    is_member = now.local_peer in record.members
     if now.saved_membership.seed and not is_member and record.record_id == now.saved_membership.record_id:
         return "this node was removed from the cluster, and other nodes took over its addresses"
-    if now.peer in record.leaving or (not now.saved_membership.seed and now.peer in record.seed and not is_member):
+    if now.local_peer in record.leaving or (
+        not now.saved_membership.seed and now.local_peer in record.seed and not is_member
+    ):
         return "this peer was removed from the cluster before it started"
     return ""

@@ -41,7 +41,7 @@ class LeavingMember:
     node: str
     takeover_peer: str
     """The peer that takes over the addresses; empty if none has claimed them yet."""
-    term: int
+    claim_term: int
     """Incremented at every claim, so that other agents can detect a stalled claim."""
 
 
@@ -86,7 +86,7 @@ def claim_leaving_member(record: ClusterMembershipRecord, peer: str, claimant: s
     leaving = record.leaving.get(peer)
     known = member or leaving
     node = "" if known is None else known.node
-    term = 1 if leaving is None else leaving.term + 1
+    term = 1 if leaving is None else leaving.claim_term + 1
     members = {other: other_member for other, other_member in record.members.items() if other != peer}
     return replace(record, members=members, leaving={**record.leaving, peer: LeavingMember(node, claimant, term)})
 
@@ -112,7 +112,7 @@ def encode_record(record: ClusterMembershipRecord) -> str:
                 for peer, member in sorted(record.members.items())
             },
             "leaving": {
-                peer: {"node": leaving.node, "by": leaving.takeover_peer, "term": leaving.term}
+                peer: {"node": leaving.node, "by": leaving.takeover_peer, "term": leaving.claim_term}
                 for peer, leaving in sorted(record.leaving.items())
             },
         },

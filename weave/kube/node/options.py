@@ -122,7 +122,7 @@ class NodeOptions:
     node: str
     namespace: str
     kubeconfig: Path | None
-    range: str
+    ipam_range: str
     state_dir: Path
     socket: Path
     ready_file: Path
@@ -160,7 +160,7 @@ class NodeOptions:
     @property
     def ranges(self) -> tuple[IPNetwork, ...]:
         """Return the address ranges of pods."""
-        return _parse_subnets(self.range)
+        return _parse_subnets(self.ipam_range)
 
     @property
     def pod_range_conflict_error(self) -> str:
@@ -203,7 +203,7 @@ class NodeOptions:
             "--nickname",
             self.node,
             "--ipalloc-range",
-            self.range,
+            self.ipam_range,
             "--ipalloc-init",
             f"seed={','.join(seed)}",
             "--state-dir",
@@ -315,7 +315,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         node=node,
         namespace=given.namespace or environ.get("POD_NAMESPACE") or DEFAULT_NAMESPACE,
         kubeconfig=given.kubeconfig,
-        range=range_,
+        ipam_range=range_,
         state_dir=Path(given.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
         socket=Path(given.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
         ready_file=given.ready_file,

@@ -61,7 +61,7 @@ class Reclaimer:
     """One agent's state machine for reclaiming the IP ranges of deleted nodes."""
 
     local_peer: str
-    record_id: str
+    cluster_record_id: str
     """The id of the record that the local peer is a member of."""
     _claimed_at: dict[str, float] = field(default_factory=dict)
     _observed_claims: dict[str, tuple[LeavingMember, float]] = field(default_factory=dict)
@@ -81,9 +81,9 @@ class Reclaimer:
         `reachable` has the peers that the router can still reach although their Node is deleted.
         """
         if self.local_peer not in record.members:
-            is_removed = record.record_id == self.record_id or self.local_peer in record.leaving
+            is_removed = record.record_id == self.cluster_record_id or self.local_peer in record.leaving
             return LocalPeerRemoved() if is_removed else RejoinCluster()
-        self.record_id = record.record_id
+        self.cluster_record_id = record.record_id
         self._observe_claims(record, now)
         for peer, leaving in sorted(record.leaving.items()):
             if self._takeover_postponed_until.get(peer, now) > now:

@@ -127,7 +127,7 @@ class ReclaimService:
 
     async def _take_over(self, peer: str) -> None:
         try:
-            await self._router.take_over(peer)
+            await self._router.take_over_ranges(peer)
         except Refused as exc:
             self._reclaimer.postpone_takeover(peer, trio.current_time())
             raise EnvironmentFailure(f"cannot take over the addresses of {peer} yet: {exc}") from exc
@@ -144,7 +144,7 @@ class ReclaimService:
     async def _restore_record(self, stored: VersionedClusterRecord) -> None:
         """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
         log.warning("the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved.seed)))
-        record = create_record(token_hex(8), self.saved.range, self.saved.seed)
+        record = create_record(token_hex(8), self.saved.ipam_range, self.saved.seed)
         await self._rejoin(stored, record)
 
     async def _rejoin(self, stored: VersionedClusterRecord, record: ClusterMembershipRecord) -> None:

@@ -87,7 +87,7 @@ class NodeRegistration:
             JoinInputs(
                 self._peer,
                 me,
-                self._options.range,
+                self._options.ipam_range,
                 self._saved,
                 stored.record,
                 nodes.keys(),
@@ -113,7 +113,7 @@ class NodeRegistration:
                     )
                 save_membership(
                     self._options.state_dir,
-                    SavedMembership(self._peer, seed, self._options.range, stored.record.record_id),
+                    SavedMembership(self._peer, seed, self._options.ipam_range, stored.record.record_id),
                 )
                 log.info("node registered; starting the router", extra=fields(peer=self._peer, seed=",".join(seed)))
                 return seed
@@ -169,9 +169,9 @@ class NodeRegistration:
         """Return the saved IPAM seed, so that an existing member can start while the API server is unreachable."""
         if not self._saved.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
             return ()
-        if self._saved.range != self._options.range:
+        if self._saved.ipam_range != self._options.ipam_range:
             raise LocalError(
-                f"IPALLOC_RANGE changed from {self._saved.range} to {self._options.range}, and the API "
+                f"IPALLOC_RANGE changed from {self._saved.ipam_range} to {self._options.ipam_range}, and the API "
                 "server is unreachable, so the new range cannot be verified; wait for the API server, or "
                 "restore the old range"
             )
@@ -193,7 +193,7 @@ def _saved_membership(options: NodeOptions) -> SavedMembership:
                 f"{options.state_dir} holds the state of a router that was not started by weave-kube; "
                 "run `weave reset` on this node, or remove the directory, to let it join this cluster"
             )
-        return SavedMembership("", (), options.range, "")
+        return SavedMembership("", (), options.ipam_range, "")
     return saved
 
 

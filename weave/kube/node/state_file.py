@@ -48,7 +48,7 @@ def save_membership(state_dir: Path, saved: SavedMembership) -> None:
         "format": FORMAT,
         "peer": saved.peer,
         "seed": list(saved.seed),
-        "range": saved.range,
+        "range": saved.ipam_range,
         "birth": saved.record_id,
     }
     write_file(state_dir / FILE, json.dumps(document).encode(), 0o600)

@@ -66,7 +66,7 @@ class SurplusConnections:
         self._since: dict[int, float] = {}
         self._close_not_before = -inf
 
-    def update(self, unneeded: Iterable[int], now: float) -> None:
+    def set_unneeded(self, unneeded: Iterable[int], now: float) -> None:
         """Set the connections that are no longer needed. Connections that were already listed keep their timestamps."""
         self._since = {connection_id: self._since.get(connection_id, now) for connection_id in sorted(unneeded)}
 
@@ -352,7 +352,7 @@ class DialPlanner:
 
     def _pop_connections_to_close(self, now: float) -> tuple[int, ...]:
         """Return the surplus connection to close now, if any."""
-        self._surplus.update(self._surplus_connection_ids(), now)
+        self._surplus.set_unneeded(self._surplus_connection_ids(), now)
         return () if self._must_keep_surplus_connections(now) else self._surplus.pop_due(now)
 
     def _surplus_connection_ids(self) -> list[int]:

@@ -186,7 +186,7 @@ class Gossip:
                 self._queue_own_entries(name, author.purge_tombstones(), next_hops, now)
         return True
 
-    def withdraw(self, next_hops: NextHops, now: float) -> None:
+    def withdraw_ephemeral_entries(self, next_hops: NextHops, now: float) -> None:
         """Delete this peer's entries in non-persisted channels, except its list of connections, which routing needs."""
         for name, replica in self.replicas.items():
             held = replica.channel.entries_of(self._local_peer)

@@ -140,7 +140,7 @@ class MeshNetwork:
         """Return the description that a peer has published of itself (nickname, addresses, capabilities), or None."""
         return self._topology.peers.get(name)
 
-    def addresses(self, root: int) -> Addresses:
+    def dialable_addresses(self, root: int) -> Addresses:
         """Return the addresses at which the reachable peers may be dialled, cached by `root`, the topology's hash."""
         return self._route_cache.addresses.get((root, self.reachable), self._find_addresses)
 

@@ -33,7 +33,7 @@ Receivers = Mapping[Mac, frozenset[PeerName]]
 
 
 @dataclass(frozen=True, slots=True)
-class Membership:
+class MulticastMembership:
     """The multicast groups with members on a host."""
 
     macs: frozenset[Mac]

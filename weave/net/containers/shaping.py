@@ -43,14 +43,14 @@ _UNKNOWN_QDISC = frozenset({errno.ENOENT, errno.EOPNOTSUPP})
 
 
 @dataclass(frozen=True, slots=True)
-class Limit:
+class BandwidthLimit:
     """A token bucket: rate in bytes per second, and burst size in bytes. A rate of 0 means no limit."""
 
     rate: int
     burst: int
 
 
-def limit_bandwidth(netlink: Netlink, index: int, name: str, bucket: Limit) -> None:
+def limit_bandwidth(netlink: Netlink, index: int, name: str, bucket: BandwidthLimit) -> None:
     """Limit the egress bandwidth of an interface; `netlink` is a socket in the interface's namespace."""
     for error in netlink.run_collecting_errors([_tbf_message(index, bucket)]):
         if error.code not in _UNKNOWN_QDISC:
@@ -61,7 +61,7 @@ def limit_bandwidth(netlink: Netlink, index: int, name: str, bucket: Limit) -> N
         )
 
 
-def _tbf_message(index: int, bucket: Limit) -> Message:
+def _tbf_message(index: int, bucket: BandwidthLimit) -> Message:
     """Return the netlink message that adds or updates the `tbf` qdisc of an interface."""
     burst = min(max(bucket.burst, MIN_BURST_BYTES), _U32_MAX)
     size = min(int(bucket.rate * QUEUE_S) + QUEUE_BYTES, _U32_MAX)
@@ -77,5 +77,5 @@ def _tbf_message(index: int, bucket: Limit) -> Message:
     return Message(
         _RTM_NEWQDISC,
         NLM_F_CREATE | NLM_F_REPLACE,
-        _TCMSG.pack(AF_UNSPEC, index, _HANDLE, _TC_ROOT, 0) + codec.text(_KIND, "tbf") + options,
+        _TCMSG.pack(AF_UNSPEC, index, _HANDLE, _TC_ROOT, 0) + codec.string_attribute(_KIND, "tbf") + options,
     )

@@ -20,7 +20,7 @@ from weave.net import limits, naming
 from weave.net.containers.default_route import replace_default_route
 from weave.net.containers.frames import gratuitous_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
-from weave.net.containers.shaping import Limit, limit_bandwidth
+from weave.net.containers.shaping import BandwidthLimit, limit_bandwidth
 from weave.net.host import sysctl
 from weave.net.model import Attachment, AttachRequest, ContainerLinkState, Route, in_order
 from weave.net.mtu import adjusted_mtu
@@ -60,7 +60,7 @@ class VethPair:
     @property
     def host_interface(self) -> str:
         """Return the interface name of the veth pair's host end."""
-        return naming.host_interface(self.request.container, self.request.interface)
+        return naming.host_veth_name(self.request.container, self.request.interface)
 
     @property
     def bridge_port_options(self) -> dict[int, bytes]:
@@ -189,7 +189,11 @@ def adjust_mtu(host_interface: str, interface: str, old_mtu: int, new_mtu: int, 
 
 
 def shape_traffic(
-    host_interface: str, interface: str, to_container: Limit, from_container: Limit, host_netlink: Netlink
+    host_interface: str,
+    interface: str,
+    to_container: BandwidthLimit,
+    from_container: BandwidthLimit,
+    host_netlink: Netlink,
 ) -> None:
     """Limit the bandwidth of a container; the calling thread must be in the container's namespace."""
     host_end = find_link(host_netlink, host_interface)
@@ -431,5 +435,5 @@ def _read_routes(connection: Netlink, index: int) -> list[Route]:
     return [
         Route(route.destination, route.gateway)
         for route in routes
-        if route is not None and route.device == index and route.table == RT_TABLE_MAIN
+        if route is not None and route.ifindex == index and route.table == RT_TABLE_MAIN
     ]

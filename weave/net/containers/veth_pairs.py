@@ -17,7 +17,7 @@ from weave.logs import fields
 from weave.net import limits, naming
 from weave.net.containers import veth
 from weave.net.containers.registry import Key, VethRecord, VethRegistry
-from weave.net.containers.shaping import Limit
+from weave.net.containers.shaping import BandwidthLimit
 from weave.net.containers.veth import VethPair
 from weave.net.firewall.port_guard import GuardedPort
 from weave.net.firewall.port_guard_table import AntiSpoofingTable
@@ -222,7 +222,7 @@ class VethPairManager:
 
     async def detach(self, container: str, interface: str) -> bool:
         """Remove a veth pair; return whether it existed."""
-        name = naming.host_interface(container, interface)
+        name = naming.host_veth_name(container, interface)
         async with self._pooled_netlink() as socket:
             with self.registry.expect_removal((container, interface)):
                 existed = await run_in_netns_async(None, lambda _: veth.remove(name, socket))
@@ -241,7 +241,7 @@ class VethPairManager:
 
         The veth is briefly down, because the kernel requires that for a rename.
         """
-        name = naming.host_interface(new_container, interface)
+        name = naming.host_veth_name(new_container, interface)
         known = self.registry.pairs.get((container, interface))
         if known is None:
             raise EnvironmentFailure(
@@ -261,7 +261,7 @@ class VethPairManager:
         attachment = replace(known.attachment, container=new_container, host_interface=name)
         self.registry.drop((container, interface))
         self.registry.put((new_container, interface), replace(known, attachment=attachment))
-        self._guard.revoke_source_addresses(naming.host_interface(container, interface))
+        self._guard.revoke_source_addresses(naming.host_veth_name(container, interface))
 
     async def remove_addresses(
         self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
@@ -271,7 +271,7 @@ class VethPairManager:
         if where is not None:
             with namespace(where) as descriptor:
                 await run_in_netns_async(descriptor, lambda _: veth.remove_addresses(interface, addresses))
-        self._guard.revoke_source_addresses(naming.host_interface(container, interface), addresses)
+        self._guard.revoke_source_addresses(naming.host_veth_name(container, interface), addresses)
         known = self.registry.pairs.get((container, interface))
         if known is not None:
             kept = tuple(address for address in known.attachment.addresses if address not in addresses)
@@ -319,14 +319,16 @@ class VethPairManager:
 
     async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> ContainerLinkState | None:
         """Read the state of a container's interface from the kernel; return None if the interface does not exist."""
-        name = naming.host_interface(container, interface)
+        name = naming.host_veth_name(container, interface)
         with namespace(netns) as descriptor:
             async with self._pooled_netlink() as socket:
                 return await run_in_netns_async(descriptor, lambda _: veth.inspect(name, interface, bridge, socket))
 
-    async def shape_traffic(self, container: str, interface: str, netns: Path, limits: tuple[Limit, Limit]) -> None:
+    async def shape_traffic(
+        self, container: str, interface: str, netns: Path, limits: tuple[BandwidthLimit, BandwidthLimit]
+    ) -> None:
         """Limit the bandwidth to and from a container."""
-        name = naming.host_interface(container, interface)
+        name = naming.host_veth_name(container, interface)
         with namespace(netns) as descriptor:
             async with self._pooled_netlink() as socket:
                 await run_in_netns_async(descriptor, lambda _: veth.shape_traffic(name, interface, *limits, socket))
@@ -359,12 +361,12 @@ class VethPairManager:
 
     def host_end_name_and_mac(self, container: str, interface: str) -> tuple[str, str]:
         """Return the name and MAC for the host end of a veth pair."""
-        name = naming.host_interface(container, interface)
+        name = naming.host_veth_name(container, interface)
         return name, naming.host_mac(name, self._config.peer)
 
     def has_host_end(self, container: str, interface: str) -> bool:
         """Return whether the host end of a veth pair exists in the kernel."""
-        return veth.find_link(self._netlink, naming.host_interface(container, interface)) is not None
+        return veth.find_link(self._netlink, naming.host_veth_name(container, interface)) is not None
 
     def plan_interface(self, request: AttachRequest) -> tuple[str, int]:
         """Return the MAC and MTU for an interface; raise `LocalError` for an invalid request."""

@@ -15,7 +15,7 @@ from weave.names import PeerName
 from weave.net.crypt import keys, limits, probe_messages
 from weave.net.crypt.candidates import KernelTunnel
 from weave.net.crypt.effects import Effect, LinksChanged, ReconcileKernel, SecureLink, SendProbe, TunnelQuality
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.peer import LocalTunnelConfig, PeerTunnels, TunnelPeer
 from weave.net.ipsec.plan import AssociationId
 from weave.net.wireguard.plan import DesiredWireGuardDevice
@@ -33,7 +33,7 @@ class AdoptedTunnels:
 
     wireguard_keys: frozenset[bytes] = frozenset()
     """Public keys of peers with a live session."""
-    outbound_spis: Mapping[AddressPair, int] | None = None
+    outbound_spis: Mapping[UnderlayAddressPair, int] | None = None
     """The outbound SPI of each address pair that has XFRM policies."""
 
 
@@ -79,11 +79,11 @@ class EncryptedTunnelCore:
             self._adopted_keys,
         )
 
-    def outbound_spis(self) -> dict[AddressPair, int]:
+    def outbound_spis(self) -> dict[UnderlayAddressPair, int]:
         """Return the outbound SPI of each address pair that has XFRM policies."""
         return dict(peer.esp_in_use for peer in self._peers.values() if peer.esp_in_use is not None)
 
-    def adopted_ipsec_pairs(self) -> frozenset[AddressPair]:
+    def adopted_ipsec_pairs(self) -> frozenset[UnderlayAddressPair]:
         """Return the address pairs that still use XFRM policies and SAs from the previous router process."""
         return frozenset(self._adopted_pairs) - self.outbound_spis().keys()
 
@@ -225,8 +225,8 @@ class EncryptedTunnelCore:
         if (
             peer is None
             or epoch is None
-            or probe.tunnel not in TUNNELS
-            or peer.vtep_address(KernelTunnel(probe.tunnel)) != source
+            or probe.tunnel_type not in TUNNELS
+            or peer.vtep_address(KernelTunnel(probe.tunnel_type)) != source
             or not probe_messages.is_authentic(data, keys.probe_key(epoch.receive_key))
         ):
             self.refused += 1
@@ -318,7 +318,7 @@ class EncryptedTunnelCore:
         )
 
     def _release_adopted_tunnels(
-        self, wireguard_keys: Collection[bytes], pairs: Collection[AddressPair]
+        self, wireguard_keys: Collection[bytes], pairs: Collection[UnderlayAddressPair]
     ) -> list[Effect]:
         """Stop preserving these WireGuard peers and IPsec address pairs, which the previous router process left."""
         before = len(self._adopted_keys) + len(self._adopted_pairs)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from weave.names import PeerName
-from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
+from weave.net.crypt.key_messages import KeyExchangeParameters, UnderlayAddressPair
 from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.handshake_state import HandshakeState
 from weave.noise.keys import KeyPair
@@ -43,7 +43,7 @@ class AddIpsecSa:
 class ActivateOutboundSa:
     """Use the IPsec SA with this SPI for packets to the remote address."""
 
-    pair: AddressPair
+    pair: UnderlayAddressPair
     spi: int
 
 

@@ -36,7 +36,7 @@ from weave.net.crypt.key_effects import (
     PendingOffer,
     SendKeyExchangeMessage,
 )
-from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
+from weave.net.crypt.key_messages import KeyExchangeParameters, UnderlayAddressPair
 from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.handshake_state import HandshakeState, PskMismatchError
 from weave.wire import WireError
@@ -67,7 +67,7 @@ class KeyExchange:
         self._is_initiator = identity.name < peer
         ends = (identity.name, peer) if self._is_initiator else (peer, identity.name)
         self._prologue = wire.prologue(*ends)
-        self._pair: AddressPair | None = None
+        self._pair: UnderlayAddressPair | None = None
         self._previous: KeyEpoch | None = None
         self._previous_until = inf
         self._offer: PendingOffer | None = None
@@ -90,7 +90,7 @@ class KeyExchange:
 
     # -- requests ------------------------------------------------------------------------------------------------
 
-    def set_underlay_ips(self, pair: AddressPair | None, now: float) -> list[Effect]:
+    def set_underlay_ips(self, pair: UnderlayAddressPair | None, now: float) -> list[Effect]:
         """Set the local and remote underlay IPs for IPsec; None disables IPsec. SAs for the old IPs are removed."""
         if pair == self._pair:
             return []
@@ -383,7 +383,7 @@ class KeyExchange:
         self._backoff = limits.OFFER_RETRY_S
         self.failure = ""
         if epoch.outbound_sa is not None:
-            pair = AddressPair(epoch.outbound_sa.source, epoch.outbound_sa.destination)
+            pair = UnderlayAddressPair(epoch.outbound_sa.source, epoch.outbound_sa.destination)
             self._effects += [
                 key_effects.AddIpsecSa(epoch.outbound_sa),
                 key_effects.ActivateOutboundSa(pair, epoch.outbound_sa.spi),

@@ -41,18 +41,18 @@ _CONTEXT = b"weave link keys 1\0"
 
 
 @dataclass(frozen=True, slots=True)
-class AddressPair:
+class UnderlayAddressPair:
     """The two underlay addresses of a link, as seen by one peer."""
 
     own: IPAddress
     other: IPAddress
 
-    def matches_remote_view(self, seen: "AddressPair | None") -> bool:
+    def matches_remote_view(self, seen: "UnderlayAddressPair | None") -> bool:
         """Return whether the remote peer reports the same two IPs (`seen`), swapped. If so, the path has no NAT."""
         return seen is not None and (seen.own, seen.other) == (self.other, self.own)
 
 
-Way = AddressPair  # the name in earlier releases
+Way = UnderlayAddressPair  # the name in earlier releases
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class KeyExchangeParameters:
 
     spi: int = 0
     """The SPI for receiving ESP; 0 if the sender does not want ESP."""
-    pair: AddressPair | None = None
+    pair: UnderlayAddressPair | None = None
     incarnation: int = 0
     sequence: int = 0
     """Increases with every offer of one incarnation."""
@@ -162,10 +162,10 @@ def unpack_min_offer_sequence(data: bytes) -> tuple[int, int]:
     return expect_int(incarnation, "an incarnation", high=MAX_SPI), expect_int(number, "a number", high=MAX_NUMBER - 1)
 
 
-def _unpack_address_pair(body: Mapping[str, object]) -> AddressPair | None:
+def _unpack_address_pair(body: Mapping[str, object]) -> UnderlayAddressPair | None:
     if "from" not in body:
         return None
     ends = [expect_bytes(body.get(key), "an address") for key in ("from", "to")]
     if any(len(end) not in (4, 16) for end in ends) or len(ends[0]) != len(ends[1]):
         raise WireError("invalid key exchange message: link addresses must be both IPv4 or both IPv6")
-    return AddressPair(ip_address(ends[0]), ip_address(ends[1]))
+    return UnderlayAddressPair(ip_address(ends[0]), ip_address(ends[1]))

@@ -30,7 +30,7 @@ from weave.net.crypt.effects import (
 )
 from weave.net.crypt.key_effects import KeyEpoch, LocalIdentity
 from weave.net.crypt.key_exchange import KeyExchange
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.probe_messages import ANSWER, REQUEST, TunnelProbe
 from weave.net.crypt.probing import FAILED, VERIFIED, ProbeRequest, TunnelMonitor
 from weave.net.wireguard.plan import DesiredWireGuardPeer
@@ -43,7 +43,7 @@ class TunnelPeer:
     peer: PeerName
     static_key: bytes
     claim: TunnelSupport
-    way: AddressPair
+    way: UnderlayAddressPair
     translated: bool
     """Whether there is NAT between the two hosts."""
     reachable: bool = True
@@ -53,7 +53,7 @@ class TunnelPeer:
     """
 
     @property
-    def underlay_address_pair(self) -> AddressPair:
+    def underlay_address_pair(self) -> UnderlayAddressPair:
         """Return the local and the remote underlay address of the link."""
         return self.way
 
@@ -89,7 +89,7 @@ class PeerTunnels:
             host.identity, desired.peer, desired.static_key, rng=rng, entropy=entropy, now=now
         )
         self.monitors: dict[KernelTunnel, TunnelMonitor] = {}
-        self.esp_in_use: tuple[AddressPair, int] | None = None
+        self.esp_in_use: tuple[UnderlayAddressPair, int] | None = None
         """The address pair with IPsec policies, and the outbound SPI."""
         self._host = host
         self._entropy = entropy
@@ -208,7 +208,7 @@ class PeerTunnels:
 
     def handle_probe(self, probe: TunnelProbe, epoch: KeyEpoch, now: float) -> list[Effect]:
         """Reply to an authenticated tunnel probe, or record a probe reply."""
-        tunnel = KernelTunnel(probe.tunnel)
+        tunnel = KernelTunnel(probe.tunnel_type)
         monitor = self.monitors.get(tunnel)
         if probe.kind == ANSWER:
             if monitor is not None:
@@ -303,7 +303,7 @@ class PeerTunnels:
             return self._set_esp_address_pair(None, now)
         return self._set_esp_address_pair(self.desired.underlay_address_pair, now) if self._needs_esp else []
 
-    def _set_esp_address_pair(self, pair: AddressPair | None, now: float) -> list[Effect]:
+    def _set_esp_address_pair(self, pair: UnderlayAddressPair | None, now: float) -> list[Effect]:
         if pair is None:
             self._drop_esp_at = inf
         self._needs_esp = pair is not None

@@ -31,7 +31,7 @@ class TunnelProbe:
     """A tunnel probe or a probe reply."""
 
     kind: int
-    tunnel: int
+    tunnel_type: int
     is_tunnel_verified: bool
     epoch: bytes
     token: bytes
@@ -40,7 +40,7 @@ class TunnelProbe:
 def encode(probe: TunnelProbe, key: bytes, size: int = 0) -> bytes:
     """Encode and authenticate a tunnel probe, and pad the datagram to `size` bytes."""
     header = _HEADER.pack(
-        probe.kind, probe.tunnel, VERIFIED if probe.is_tunnel_verified else 0, probe.epoch, probe.token
+        probe.kind, probe.tunnel_type, VERIFIED if probe.is_tunnel_verified else 0, probe.epoch, probe.token
     )
     return (header + _mac(key, header)).ljust(size, b"\0")
 

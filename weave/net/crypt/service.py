@@ -37,7 +37,7 @@ from weave.net.crypt.effects import (
     TunnelQuality,
 )
 from weave.net.crypt.key_effects import LocalIdentity
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.keys import key_exchange_psk, wireguard_keys
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.crypt.probe_sockets import ProbeSockets, source_address_for
@@ -178,10 +178,10 @@ class SecureLinks:
         kept = self._core.desired_wireguard().preserved_keys
         return frozenset(self._adopted_inner[key] for key in kept) | self._core.ipsec_addresses()
 
-    def address_pair(self, address: IPAddress) -> AddressPair | None:
+    def address_pair(self, address: IPAddress) -> UnderlayAddressPair | None:
         """Return the source and destination address of packets to a host; None if there is no route."""
         source = run_in_netns(self._namespace, lambda: source_address_for(address))
-        return None if source is None else AddressPair(source, address)
+        return None if source is None else UnderlayAddressPair(source, address)
 
     def accepted_vxlan_sources(self) -> frozenset[IPAddress]:
         """Return the source IPs from which VXLAN packets are accepted inside an encrypted tunnel."""
@@ -224,7 +224,7 @@ class SecureLinks:
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send probes, renew keys and maintain the kernel's state until cancelled."""
-        if self._allowed is None and self._table.kernel.table_schema(LINKS) is None:
+        if self._allowed is None and self._table.nft_client.table_schema(LINKS) is None:
             self._update_table()
         await self._table.apply()  # fail closed: without the table, the router must not start
         async with trio.open_nursery() as nursery:
@@ -375,14 +375,14 @@ class SecureLinks:
             }
         return AdoptedTunnels(frozenset(self._adopted_inner), self._read_adopted_ipsec_pairs())
 
-    def _read_adopted_ipsec_pairs(self) -> dict[AddressPair, int]:
+    def _read_adopted_ipsec_pairs(self) -> dict[UnderlayAddressPair, int]:
         if self._ipsec is None:
             return {}
         association_ids = {
             (state.destination, state.spi) for state in self._ipsec.associations() if state.reqid == REQID
         }
         return {
-            AddressPair(policy.selector.source, policy.selector.destination): policy.spi
+            UnderlayAddressPair(policy.selector.source, policy.selector.destination): policy.spi
             for policy in self._ipsec.policies()
             if policy.reqid == REQID
             and policy.selector.outbound

@@ -35,8 +35,8 @@ def find_lan_route(netlink: Netlink, address: IPAddress) -> LanRoute | str:
             return f"there is no route to {address}"
         if route.gateway is not None:
             return f"{address} is not on the same LAN: the gateway {route.gateway} is in between"
-        device = link_by_index(netlink, route.device)
-        neighbour = read_neighbour(netlink.query(messages.get_neighbour(route.device, address), f"look up {address}"))
+        device = link_by_index(netlink, route.ifindex)
+        neighbour = read_neighbour(netlink.query(messages.get_neighbour(route.ifindex, address), f"look up {address}"))
     except NetlinkFailure as exc:
         return f"the MAC of {address} is not known: {exc}"
     if neighbour is None or not neighbour.mac or neighbour.state & (NUD_FAILED | NUD_INCOMPLETE):

@@ -122,7 +122,7 @@ class DirectLinks:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Probe the direct paths and reconcile the nftables rules until cancelled."""
         task_status.started()
-        if self._table.kernel.table_schema(DIRECT) is not None:
+        if self._table.nft_client.table_schema(DIRECT) is not None:
             await trio.sleep(HANDOVER_S)
         with _open_receive_socket() as receiver, _open_send_socket() as self._sender:
             async with trio.open_nursery() as nursery:

@@ -57,7 +57,7 @@ class WeaveFirewallTables:
 
     def adopt_existing_tables(self) -> None:
         """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
-        kernel = self.table.kernel
+        kernel = self.table.nft_client
         self.vteps = self._read_address_set(GUARD, VTEPS)
         self.masqueraded = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
         self._described = self.masqueraded
@@ -81,7 +81,7 @@ class WeaveFirewallTables:
 
     def _read_address_set(self, table: TableName, name: str) -> frozenset[IPAddress]:
         return frozenset(
-            ip_address(key) for version in IP for key in self.table.kernel.element_keys(table, f"{name}{version}")
+            ip_address(key) for version in IP for key in self.table.nft_client.element_keys(table, f"{name}{version}")
         )
 
     def _desired_tables(self) -> list[Table]:

@@ -152,7 +152,7 @@ def max_udp_payload(netlink: Netlink, own_devices: Collection[str]) -> int:
 def overlapping_routes(netlink: Netlink, network: IPNetwork, bridge: str) -> list[ForeignRoute]:
     """Return the host's routes that overlap a network, except the default route and the routes of weave's bridge."""
     overlapping = {
-        (route.destination, route.device)
+        (route.destination, route.ifindex)
         for route in _main_routes(netlink, network.version)
         if route.destination.prefixlen and route.destination.overlaps(network)
     }
@@ -164,7 +164,7 @@ def overlapping_routes(netlink: Netlink, network: IPNetwork, bridge: str) -> lis
         ForeignRoute(
             destination,
             names.get(device, "another device"),
-            tuple(address.interface.ip for address in assigned if address.index == device),
+            tuple(address.interface.ip for address in assigned if address.ifindex == device),
         )
         for destination, device in sorted(overlapping, key=str)
         if names.get(device) != bridge
@@ -175,9 +175,9 @@ def host_addresses(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAdd
     """Return the host's addresses with their device names, except the addresses on weave's devices."""
     names = {link.index: link.name for link in links(netlink)}
     return {
-        address.interface.ip: names[address.index]
+        address.interface.ip: names[address.ifindex]
         for address in addresses(netlink)
-        if address.index in names and names[address.index] not in own_devices
+        if address.ifindex in names and names[address.ifindex] not in own_devices
     }
 
 

@@ -33,12 +33,12 @@ def underlay_addresses(
         address
         for address in addresses
         if address.scope == RT_SCOPE_UNIVERSE
-        and (address.index in rank or (address.index in others and address.interface.ip in confirmed))
+        and (address.ifindex in rank or (address.ifindex in others and address.interface.ip in confirmed))
     ]
     usable.sort(
         key=lambda address: (
             address.interface.ip not in confirmed,
-            rank.get(address.index, len(rank)),
+            rank.get(address.ifindex, len(rank)),
             address.interface.version,
         )
     )
@@ -80,7 +80,7 @@ def underlay_mtu(
     primary = {link.index: link.mtu for link in _primary_uplinks(links, addresses, routes, own_devices)}
     if not primary:
         return limits.DEFAULT_UNDERLAY_MTU
-    limiting = [route.mtu for route in routes if _is_default(route) and route.mtu and route.device in primary]
+    limiting = [route.mtu for route in routes if _is_default(route) and route.mtu and route.ifindex in primary]
     return min(limits.MAX_PACKET, *primary.values(), *limiting)
 
 
@@ -91,7 +91,7 @@ def foreign_container_bridges(
 
     A bridge with the default route or with a NIC is omitted, because it is an uplink.
     """
-    defaults = {route.device for route in routes if _is_default(route)}
+    defaults = {route.ifindex for route in routes if _is_default(route)}
     with_nics = _bridges_with_nics(links)
     return frozenset(
         link.name
@@ -117,7 +117,7 @@ def _uses_ipv6_underlay(
     versions = {
         address.interface.version
         for address in addresses
-        if address.index in primary and address.scope == RT_SCOPE_UNIVERSE
+        if address.ifindex in primary and address.scope == RT_SCOPE_UNIVERSE
     }
     return 6 in versions or (bool(primary) and not versions)
 
@@ -130,8 +130,8 @@ def _primary_uplinks(
 ) -> list[NetworkDevice]:
     """Return the uplinks with a default route; if there is no default route, all uplinks that have an address."""
     uplinks = _uplinks(links, routes, own_devices)
-    defaults = {route.device for route in routes if _is_default(route)}
-    addressed = {address.index for address in addresses if address.scope == RT_SCOPE_UNIVERSE}
+    defaults = {route.ifindex for route in routes if _is_default(route)}
+    addressed = {address.ifindex for address in addresses if address.scope == RT_SCOPE_UNIVERSE}
     return [link for link in uplinks if link.index in defaults] or [link for link in uplinks if link.index in addressed]
 
 
@@ -142,7 +142,7 @@ def _uplinks(
 
     A bridge that has a NIC as a port is an uplink, because such a bridge has the host's IP (Proxmox, libvirt, LXD).
     """
-    defaults = {route.device for route in routes if _is_default(route)}
+    defaults = {route.ifindex for route in routes if _is_default(route)}
     uplinks = [
         link
         for link in links

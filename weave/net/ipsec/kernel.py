@@ -9,7 +9,7 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.plan import (
     AssociationId,
@@ -50,7 +50,7 @@ class Ipsec:
         self._remove(xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}")
 
     def reconcile(
-        self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection[AddressPair]
+        self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection[UnderlayAddressPair]
     ) -> XfrmPolicyChange:
         """Reconcile the XFRM policies with `desired`; return the changes.
 
@@ -65,7 +65,7 @@ class Ipsec:
         return change
 
     def remove_orphans(
-        self, known: Collection[AssociationId], preserved_pairs: Collection[AddressPair]
+        self, known: Collection[AssociationId], preserved_pairs: Collection[UnderlayAddressPair]
     ) -> set[AssociationId]:
         """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel.
 

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.netlink.xfrm import REQID, AssociationState, PolicySelector, PolicyState
 
 AssociationId = tuple[IPAddress, int]
@@ -31,7 +31,9 @@ class XfrmPolicyChange:
         return bool(self.desired or self.removed)
 
 
-def desired_policies(esp_in_use: Mapping[AddressPair, int], ports: Collection[int]) -> dict[PolicySelector, int]:
+def desired_policies(
+    esp_in_use: Mapping[UnderlayAddressPair, int], ports: Collection[int]
+) -> dict[PolicySelector, int]:
     """Return an outbound and an inbound XFRM policy for each (local IP, peer IP) pair and each UDP port.
 
     Each outbound policy maps to the SPI that `esp_in_use` gives for its pair; each inbound policy maps to 0.
@@ -45,7 +47,9 @@ def desired_policies(esp_in_use: Mapping[AddressPair, int], ports: Collection[in
 
 
 def plan_policies(
-    desired: Mapping[PolicySelector, int], actual: Iterable[PolicyState], preserved_pairs: Collection[AddressPair] = ()
+    desired: Mapping[PolicySelector, int],
+    actual: Iterable[PolicyState],
+    preserved_pairs: Collection[UnderlayAddressPair] = (),
 ) -> XfrmPolicyChange:
     """Return the XFRM policies to set and to remove. Policies of the IP pairs in `preserved_pairs` are not removed."""
     has = {state.selector: state.spi for state in actual if state.reqid == REQID}
@@ -61,7 +65,9 @@ def plan_policies(
 
 
 def orphaned_associations(
-    actual: Iterable[AssociationState], known: Collection[AssociationId], preserved_pairs: Collection[AddressPair]
+    actual: Iterable[AssociationState],
+    known: Collection[AssociationId],
+    preserved_pairs: Collection[UnderlayAddressPair],
 ) -> list[AssociationId]:
     """Return weave's unused SAs, except the SAs of the address pairs in `preserved_pairs`."""
     spared = {(pair.own, pair.other) for pair in preserved_pairs} | {(pair.other, pair.own) for pair in preserved_pairs}

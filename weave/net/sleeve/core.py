@@ -22,7 +22,7 @@ from weave.net.sleeve.path_quality import FAR
 from weave.net.sleeve.peer import Peer, ReceiveState
 from weave.net.sleeve.protocol import handshake
 from weave.net.sleeve.protocol.handshake import Initiation
-from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, Verdict, decrypt_cookie
+from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, decrypt_cookie
 from weave.net.sleeve.protocol.keys import matching_key_index, tag_key
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
@@ -265,13 +265,13 @@ class SleeveCore:
         if number is None:
             raise SleeveError(DropReason.INITIATION_MAC)
         match self._limiter.evaluate_initiation(signed + first, first, second, address, now):
-            case Verdict.REFUSE:
+            case HandshakeVerdict.REFUSE:
                 raise SleeveError(DropReason.INITIATION_REPLAYED_OR_RATE_LIMITED)
-            case Verdict.COOKIE:
+            case HandshakeVerdict.COOKIE:
                 if relay_name_of(address) is None:
                     reply = self._limiter.cookie_reply(self._tag_keys[number], first, sender, address, now)
                     self.effects.append(SendDatagram(reply, address))
-            case Verdict.SERVE:
+            case HandshakeVerdict.SERVE:
                 self._accept_initiation(data, self._psks[number], address, now)
             case other:
                 assert_never(other)

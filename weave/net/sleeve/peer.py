@@ -50,7 +50,7 @@ class ReorderBuffer:
         if self._queued_bytes > limits.HOLD_BYTES:
             self.deadline = now
 
-    def release(self, oldest_missing: int | None, now: float) -> list[bytes]:
+    def pop_deliverable_batches(self, oldest_missing: int | None, now: float) -> list[bytes]:
         """Return the frame batches that can now be delivered in sequence order."""
         is_over = now >= self.deadline
         ready = [

@@ -202,7 +202,7 @@ class SleeveProcess:
                 log.warning("ignored an unexpected control message from the router")
 
     def _update_macs(self, message: MacUpdate) -> None:
-        if message.replaces_all:
+        if message.is_full_sync:
             self._macs.clear()
         if self._fast_path is not None:
             self._fast_path.flush_macs()
@@ -247,7 +247,7 @@ class SleeveProcess:
         peers = [] if self._core is None else [peer.config for peer in self._core.peers.values()]
         return [
             *build_peer_list_messages(peers),
-            *macs_messages(self._macs, replaces_all=True),
+            *macs_messages(self._macs, is_full_sync=True),
             ProcessInfo(VERSION, os.getpid()),
         ]
 

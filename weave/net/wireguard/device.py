@@ -38,7 +38,7 @@ from weave.netlink.wireguard import (
 
 def create_device_message(name: str) -> Message:
     """Create a WireGuard device. It is down and has no MAC."""
-    body = messages.LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.text(nl.IFLA_IFNAME, name)
+    body = messages.LINK.pack(nl.AF_UNSPEC, 0, 0, 0, 0) + codec.string_attribute(nl.IFLA_IFNAME, name)
     info = codec.nested(nl.IFLA_LINKINFO, codec.attribute(nl.IFLA_INFO_KIND, KIND.encode()))
     return Message(nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + info)
 

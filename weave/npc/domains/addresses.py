@@ -44,7 +44,7 @@ class LearnedAddress(NamedTuple):
 class LearnResult(NamedTuple):
     """The effects of one DNS reply."""
 
-    records: list[LearnedAddress]
+    new_or_renewed_records: list[LearnedAddress]
     """The records that are new, or that expire later than before."""
     newly_allowed: list[tuple[str, IPAddress]]
     """Each pattern with an address that is new for it."""
@@ -110,7 +110,7 @@ class ResolvedAddresses:
             for origin in self._choose_origins(resolution.name, address, patterns):
                 if self._expires_at.get((origin, address), now) < expires_at:
                     self._expires_at[origin, address] = expires_at
-                    learned.records.append(LearnedAddress(origin, address, expires_at))
+                    learned.new_or_renewed_records.append(LearnedAddress(origin, address, expires_at))
             for pattern in patterns:
                 if address not in self._addresses_by_pattern[pattern]:
                     self._addresses_by_pattern[pattern].add(address)

@@ -122,7 +122,7 @@ class DomainLearner:
     """Called when the addresses for the next ruleset have changed."""
     wait_for_proxy: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
     """Waits until the HTTP proxy is also ready for the new addresses."""
-    addresses: ResolvedAddresses
+    resolved_addresses: ResolvedAddresses
     journal: LearnedAddressJournal
     error: str = ""
     """The reason why learning fails; empty while it works."""
@@ -138,7 +138,7 @@ class DomainLearner:
         """Set the domain names to look for in DNS replies. Call this before compiling the cluster's policies."""
         if self._cached_policies[0] is not cluster.policies or self._cached_policies[1] is not cluster.cluster_policies:
             self._cached_policies = (cluster.policies, cluster.cluster_policies)
-            self.addresses.set_peer_patterns(collect_domain_patterns(cluster))
+            self.resolved_addresses.set_peer_patterns(collect_domain_patterns(cluster))
 
     def start_if_dns_diverted(self, rules: PolicyRuleset) -> None:
         """Start reading DNS replies if the ruleset diverts them."""
@@ -152,7 +152,7 @@ class DomainLearner:
         rest.
         """
         self.journal.load()
-        self.addresses.adopt_kernel_sets(self._read_kernel_sets(rules), uptime())
+        self.resolved_addresses.adopt_kernel_sets(self._read_kernel_sets(rules), uptime())
         await self._forget_expired()
         self.journal.rewrite()
 
@@ -219,10 +219,10 @@ class DomainLearner:
 
     async def _forget_expired(self) -> bool:
         """Return whether any learned IPs were forgotten."""
-        if not self.addresses.has_expired_records(uptime()):
+        if not self.resolved_addresses.has_expired_records(uptime()):
             return False
         in_use = await trio.to_thread.run_sync(conntrack_destinations)
-        return self.addresses.expire(in_use, uptime())
+        return self.resolved_addresses.expire(in_use, uptime())
 
     def _receive(self, replies: socket.socket) -> Sequence[ParsedPacket]:
         try:
@@ -242,8 +242,8 @@ class DomainLearner:
         messages = [packet.payload] if packet.protocol == UDP else self._streams.feed(packet)
         fresh: list[tuple[str, IPAddress]] = []
         for resolution in filter(None, map(parse_dns_reply, messages)):
-            learned = self.addresses.learn(resolution, uptime())
-            self.journal.append(learned.records)
+            learned = self.resolved_addresses.learn(resolution, uptime())
+            self.journal.append(learned.new_or_renewed_records)
             fresh += learned.newly_allowed
         self._has_new_addresses = self._has_new_addresses or bool(fresh)
         if (not fresh and not self._delayed_reply_count) or self._delayed_reply_count >= MAX_WAITING:

@@ -35,7 +35,7 @@ class ParsedPacket(NamedTuple):
     payload_offset: int
 
     @property
-    def addresses(self) -> bytes:
+    def packed_addresses(self) -> bytes:
         """Return the bytes of the source and destination addresses."""
         return self.data[12:20] if self.version == 4 else self.data[8:40]
 
@@ -52,7 +52,7 @@ class ParsedPacket(NamedTuple):
     @property
     def stream_id(self) -> bytes:
         """Return the identifier of the TCP connection."""
-        return self.addresses + self.data[self.transport_offset : self.transport_offset + _PORTS.size]
+        return self.packed_addresses + self.data[self.transport_offset : self.transport_offset + _PORTS.size]
 
     @property
     def sequence(self) -> int:
@@ -134,6 +134,6 @@ def _update_checksums(packet: ParsedPacket, data: bytearray) -> bytes:
     place = packet.transport_offset + _CHECKSUM_AT[packet.protocol]
     data[place : place + 2] = b"\0\0"
     length = len(data) - at
-    covered = packet.addresses + _LONG.pack(packet.protocol) + _LONG.pack(length) + data[at:] + bytes(length % 2)
+    covered = packet.packed_addresses + _LONG.pack(packet.protocol) + _LONG.pack(length) + data[at:] + bytes(length % 2)
     _SHORT.pack_into(data, place, checksum(covered) or MOST)  # in UDP, 0 means no checksum
     return bytes(data)

@@ -111,7 +111,7 @@ def _describe_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint)
     return next(
         (
             f"the cluster {joined.cluster}"
-            for joined in policies.cluster.joined_endpoints
+            for joined in policies.snapshot.joined_endpoints
             if endpoint.address in joined.addresses
         ),
         "another cluster",
@@ -130,7 +130,7 @@ def _allowed_request_lines(
         and decided.verdict is StageVerdict.ACCEPT
         and decided.rule_index is not None
     ):
-        rule = (rules_of(policies.cluster.policies[_parse_policy_key(decided.policies[0])], denied.direction) or ())[
+        rule = (rules_of(policies.snapshot.policies[_parse_policy_key(decided.policies[0])], denied.direction) or ())[
             decided.rule_index
         ]
         yield ", or ".join(map(describe_request, rule.allowed_requests or ()))
@@ -193,14 +193,14 @@ def _stage_result_lines(policies: PolicyIndex, direction: Direction, finding: St
                 finding.verdict
             ]
             title = f" {finding.rule_name!r}" if finding.rule_name else ""
-            rule = tier_rules_of(policies.cluster.cluster_policies[name], direction)[number]
+            rule = tier_rules_of(policies.snapshot.cluster_policies[name], direction)[number]
             place = rule.rule_path or f"{direction.value}[{number}]"
             yield f"{stage.value}: {cluster_policy_name(name)} {verb} it, {place}{title}"
             yield f"  {_describe_rule(rule, direction)}"
         case StageResult(stage=stage) if stage in CLUSTER_STAGES:
             yield f"{stage.value}: no rule matches"
         case StageResult(verdict=StageVerdict.ACCEPT, policies=(name,), rule_index=int(number)):
-            rules = rules_of(policies.cluster.policies[_parse_policy_key(name)], direction)
+            rules = rules_of(policies.snapshot.policies[_parse_policy_key(name)], direction)
             assert rules is not None
             yield f"NetworkPolicy {name} opens it, {rules[number].rule_path or f'{direction.value}[{number}]'}"
             yield f"  {_describe_rule(rules[number], direction)}"
@@ -281,9 +281,9 @@ def _policy_errors(policies: PolicyIndex, decision: DirectionDecision) -> Iterat
     for finding in decision.stage_results:
         for name in finding.policies:
             policy = (
-                policies.cluster.cluster_policies[name]
+                policies.snapshot.cluster_policies[name]
                 if finding.stage in CLUSTER_STAGES
-                else policies.cluster.policies[_parse_policy_key(name)]
+                else policies.snapshot.policies[_parse_policy_key(name)]
             )
             for problem in policy.problems:
                 yield name, problem

@@ -52,7 +52,7 @@ class CurrentPolicyChecker:
 
     @cached_property
     def _groups_by_family(self) -> Mapping[int, list[EndpointGroup]]:
-        cluster = self._policies.cluster
+        cluster = self._policies.snapshot
         return {
             family: [
                 group
@@ -83,7 +83,7 @@ class CurrentPolicyChecker:
         self, workload: Workload, direction: Direction, family: int
     ) -> Iterator[ConnectionEndpoint]:
         """Yield the workload's pods that a NetworkPolicy or a Baseline policy selects in this direction."""
-        if self._policies.cluster.policies or self._policies.cluster.cluster_policies:
+        if self._policies.snapshot.policies or self._policies.snapshot.cluster_policies:
             yield from (
                 endpoint
                 for endpoint in self._endpoints_of(workload, family)

@@ -70,15 +70,15 @@ def find_endpoint_or_service(
     """Resolve a name or address to an endpoint or a service; raise `UnknownEndpointError` if nothing matches."""
     place, slash, name = query.rpartition("/")
     key = NamespacedName(place if slash else namespace, name)
-    pod = policies.cluster.pods.get(key)
-    service = policies.cluster.services.get(key) or _find_service(policies, query)
+    pod = policies.snapshot.pods.get(key)
+    service = policies.snapshot.services.get(key) or _find_service(policies, query)
     if pod is not None:
         return ConnectionEndpoint(None, pod)
     if service is not None:
         return service
     alike = sorted(
         str(other)
-        for other in policies.cluster.pods
+        for other in policies.snapshot.pods
         if other.namespace == key.namespace and other.name.startswith((f"{name}@", f"{name}-"))
     )
     if alike:
@@ -94,12 +94,12 @@ def _find_service(policies: PolicyIndex, query: str) -> PolicyService | None:
     short = next((query.removesuffix(suffix) for suffix in SERVICE_SUFFIXES if query.endswith(suffix)), "")
     name, _, place = short.partition(".")
     if place:
-        return policies.cluster.services.get(NamespacedName(place, name))
+        return policies.snapshot.services.get(NamespacedName(place, name))
     try:
         address = parse_address(query)
     except LocalError:
         return None
-    return next((service for service in policies.cluster.services.values() if address in service.addresses), None)
+    return next((service for service in policies.snapshot.services.values() if address in service.addresses), None)
 
 
 def _external_endpoint(policies: PolicyIndex, query: str, namespace: str) -> ConnectionEndpoint:
@@ -157,7 +157,7 @@ def _service_backends(
     """Return the backend pods of a service port, each with its target port."""
     pods = [
         pod
-        for pod in policies.cluster.pods.values()
+        for pod in policies.snapshot.pods.values()
         if service.selector and pod.namespace == service.namespace and service.selector.items() <= pod.labels.items()
     ]
     backends = [(ConnectionEndpoint(None, pod), number) for pod in pods for number in _target_ports(port, pod)]

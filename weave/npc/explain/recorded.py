@@ -86,7 +86,7 @@ class _EndpointResolver:
     @cached_property
     def _pods_by_name(self) -> Mapping[str, Pod]:
         """Index the pods by name, by workload, and by the container DNS names found in the recorded flows."""
-        named = [(str(key), pod) for key, pod in self._policies.cluster.pods.items() if not pod.host_network]
+        named = [(str(key), pod) for key, pod in self._policies.snapshot.pods.items() if not pod.host_network]
         recorded = {
             (endpoint["Address"], endpoint["ContainerID"]): endpoint
             for flow in self._flows

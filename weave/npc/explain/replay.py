@@ -35,9 +35,9 @@ class ReplayedFlow:
     destination: str
     protocol: str
     port: int
-    connections: int
+    connection_count: int
     """0 if the connections are older than an hour, and so no longer counted."""
-    seconds_ago: float
+    seconds_since_last_connection: float
     """The time since the last connection."""
     direction: str = ""
     """The direction in which policies deny the flow: egress or ingress."""
@@ -120,7 +120,7 @@ def _pods_with_changed_policies(old: PolicyIndex, new: PolicyIndex) -> Set[_Gove
     """Return each (pod, direction) whose policies differ between `old` and `new`."""
     return {
         (key, direction)
-        for key, pod in new.cluster.pods.items()
+        for key, pod in new.snapshot.pods.items()
         for direction in Direction
         if old.selecting_policies(pod, direction) != new.selecting_policies(pod, direction)
         or any(old.tier_policies(pod, direction, tier) != new.tier_policies(pod, direction, tier) for tier in Tier)
@@ -158,7 +158,7 @@ def _flow_key(flow: FlowReport) -> PairKey:
 def _find_denying_decision(policies: PolicyIndex, connection: PodConnection) -> DirectionDecision | None:
     """Return the decision that denies a connection; None if it is allowed. Skip directions without policies."""
     for pod, direction in ((connection.source.pod, Direction.EGRESS), (connection.destination.pod, Direction.INGRESS)):
-        if pod is None or not (policies.selecting_policies(pod, direction) or policies.cluster.cluster_policies):
+        if pod is None or not (policies.selecting_policies(pod, direction) or policies.snapshot.cluster_policies):
             continue
         decision = evaluate_direction(policies, connection, direction)
         if not decision.is_allowed:
@@ -205,15 +205,17 @@ def _merge_flows(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
             flow.destination,
             flow.protocol,
             flow.port,
-            sum(flow.connections for flow in alike),
-            min(flow.seconds_ago for flow in alike),
+            sum(flow.connection_count for flow in alike),
+            min(flow.seconds_since_last_connection for flow in alike),
             flow.direction,
             flow.policies,
         )
         for alike in groups.values()
         for flow in alike[:1]
     ]
-    return sorted(merged, key=lambda flow: (flow.seconds_ago, flow.source, flow.destination, flow.port))
+    return sorted(
+        merged, key=lambda flow: (flow.seconds_since_last_connection, flow.source, flow.destination, flow.port)
+    )
 
 
 # The change
@@ -284,8 +286,8 @@ def _format_table(title: str, flows: Sequence[ReplayedFlow]) -> str:
             flow.source,
             flow.destination,
             format_port(flow.protocol, flow.port),
-            str(flow.connections or "-"),
-            format_age(flow.seconds_ago),
+            str(flow.connection_count or "-"),
+            format_age(flow.seconds_since_last_connection),
             f"{', '.join(flow.policies)} ({flow.direction})" if has_policies else "",
         )
         for flow in flows
@@ -311,8 +313,8 @@ def _flows_json(flows: Sequence[ReplayedFlow]) -> list[object]:
             "to": flow.destination,
             "protocol": flow.protocol,
             "port": flow.port,
-            "connections": flow.connections,
-            "seconds_ago": flow.seconds_ago,
+            "connections": flow.connection_count,
+            "seconds_ago": flow.seconds_since_last_connection,
             "direction": flow.direction,
             "policies": list(flow.policies),
         }

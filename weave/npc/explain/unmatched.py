@@ -88,7 +88,7 @@ def find_ineffective_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str,
 def _ineffective_reason(policies: PolicyIndex, peer: Peer, rules: Sequence[PolicyRule | TierRule]) -> str:
     match peer:
         case NodePeer(nodes) if nodes.requirements:
-            if any(selector_matches(nodes, node.labels) for node in policies.cluster.nodes.values()):
+            if any(selector_matches(nodes, node.labels) for node in policies.snapshot.nodes.values()):
                 return ""
             return (
                 "no node has the label that the entity kube-apiserver stands for (for an external API server, use "
@@ -98,7 +98,11 @@ def _ineffective_reason(policies: PolicyIndex, peer: Peer, rules: Sequence[Polic
             )
         case ServicePeer():
             backends = policies.backends(peer)
-            return "" if backends.pods or backends.addresses else "no service with backends is known by that reference"
+            return (
+                ""
+                if backends.pod_selectors or backends.addresses
+                else "no service with backends is known by that reference"
+            )
         case ExternalPeer(CidrPeer(block)) if block.num_addresses == 1 and not peer.matches_mesh_addresses:
             nodes_there = policies.nodes_with_address(block.network_address)
             is_dns_only = all(

@@ -28,7 +28,7 @@ class DeniedRequest:
     port: int
     is_egress: bool
     """The client's egress rules denied the request."""
-    request: str
+    method_and_path: str
     """The method and path; empty if the traffic was not HTTP."""
 
 

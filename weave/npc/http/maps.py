@@ -68,7 +68,7 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
         *((f"{address}:{port}", requests) for (address, port), requests in plan.ingress_rules.items()),
         *((f"{address}>{port}", requests) for (address, port), requests in plan.egress_rules.items()),
     ):
-        identity = (server.policies, tuple(server.requests_by_peer_group.items()))
+        identity = (server.policy_names, tuple(server.requests_by_peer_group.items()))
         if identity not in numbers:
             numbers[identity] = f"{len(numbers)}g{generation}"
             rules += _compile_server_rules(numbers[identity], server, generation)
@@ -78,7 +78,10 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
             for _, pattern in opened or ()
         )
         servers.append(
-            (name, f"{numbers[identity]}|{'headers' if has_headers else ''}|{_sanitize_policy_names(server.policies)}")
+            (
+                name,
+                f"{numbers[identity]}|{'headers' if has_headers else ''}|{_sanitize_policy_names(server.policy_names)}",
+            )
         )
     known = {name for name, _ in servers}
     servers += [(name, f"{_OPEN}||") for name in former_servers if name not in known]

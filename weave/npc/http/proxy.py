@@ -261,8 +261,8 @@ class HttpProxy:
         server = self._http_ruleset.ingress_rules.get((denied.destination, denied.port))
         sender = self._http_ruleset.egress_rules.get((denied.source, denied.port))
         if sender is not None and (denied.is_egress or server is None):
-            return Direction.EGRESS, sender.policies
-        return Direction.INGRESS, "" if server is None else server.policies
+            return Direction.EGRESS, sender.policy_names
+        return Direction.INGRESS, "" if server is None else server.policy_names
 
     async def read_request_counts(self) -> Mapping[tuple[str, str], int]:
         """Return the request counts since the proxy started, by policy and verdict."""

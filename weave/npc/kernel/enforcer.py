@@ -79,7 +79,7 @@ class Enforcer:
     _own_netlink_ports: list[int] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._own_netlink_ports.append(self.kernel.port)
+        self._own_netlink_ports.append(self.kernel.port_id)
         self.drift_reconciler = Reconciler(
             "policy-tables",
             self._restore,
@@ -135,7 +135,7 @@ class Enforcer:
 
     async def _restore(self) -> None:
         async with self._lock:
-            prepare_bridge()
+            enable_bridge_netfilter()
             is_modified = self._has_foreign_change
             self._has_foreign_change = False
             if self._desired_ruleset is None or (not is_modified and self.are_tables_intact()):
@@ -218,7 +218,7 @@ def _render_proxy_redirects(
     return "".join(f"{line}\n" for line in lines)
 
 
-def prepare_bridge(root: Path = Path("/proc/sys/net/bridge"), probe: Callable[[], None] | None = None) -> None:
+def enable_bridge_netfilter(root: Path = Path("/proc/sys/net/bridge"), probe: Callable[[], None] | None = None) -> None:
     """Enable nftables for bridged packets; raise `EnvironmentFailure` if the kernel does not support it."""
     if not root.is_dir():
         (probe or _load_br_netfilter)()

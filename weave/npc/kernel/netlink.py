@@ -15,7 +15,7 @@ import trio
 from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.netlink import nftables
-from weave.netlink.codec import Message, attribute, nested, read_attributes, read_list, text
+from weave.netlink.codec import Message, attribute, nested, read_attributes, read_list, string_attribute
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES, NLM_F_CREATE
 from weave.netlink.listener import listen, receive_notifications
@@ -37,7 +37,7 @@ class PolicyNetlink:
 
     def __init__(self) -> None:
         self._netlink = Netlink(NETLINK_NETFILTER)
-        self.port = self._netlink.port
+        self.port_id = self._netlink.port_id
         """The port id under which this socket appears in notifications."""
 
     def __enter__(self) -> Self:
@@ -121,7 +121,7 @@ class NftChangeWatcher:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot receive nftables notifications: {exc.strerror}") from exc
             if received is None or any(
-                notification.port not in own_ports and nftables.changed_table(notification) == POLICY.name
+                notification.port_id not in own_ports and nftables.changed_table(notification) == POLICY.name
                 for notification in received
             ):
                 return
@@ -165,8 +165,8 @@ def _encode_key_part(type_name: str, text: str) -> bytes:
 def _encode_set_header(table: TableName, name: str) -> bytes:
     return (
         nftables.GENERIC.pack(FAMILIES[table.family], 0, 0)
-        + text(nftables.NFTA_SET_ELEM_LIST_TABLE, table.name)
-        + text(nftables.NFTA_SET_ELEM_LIST_SET, name)
+        + string_attribute(nftables.NFTA_SET_ELEM_LIST_TABLE, table.name)
+        + string_attribute(nftables.NFTA_SET_ELEM_LIST_SET, name)
     )
 
 

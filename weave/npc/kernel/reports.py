@@ -45,7 +45,7 @@ _PORTS = Struct(">HH")
 class DeniedPacket:
     """One denied packet."""
 
-    tag: str
+    nflog_tag: str
     source: IPAddress
     destination: IPAddress
     protocol: str

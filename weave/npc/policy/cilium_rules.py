@@ -154,7 +154,7 @@ def _parse_denied_ports(section: Fields, field_path: str, problems: list[str]) -
 
 def _widen_to_host_ips(peer: Peer) -> ExternalPeer | None:
     """Return a copy of a CIDR peer that is widened to match host IPs; None if the peer is a /0 block or not a CIDR."""
-    if isinstance(peer, ExternalPeer) and isinstance(peer.addresses, CidrPeer) and peer.addresses.block.prefixlen:
+    if isinstance(peer, ExternalPeer) and isinstance(peer.addresses, CidrPeer) and peer.addresses.cidr.prefixlen:
         return replace(peer, matches_mesh_addresses=True)
     return None
 

@@ -235,7 +235,7 @@ def _is_same_endpoint(first: Pod, second: Pod) -> bool:
 
 def _is_node_of(policies: PolicyIndex, endpoint: ConnectionEndpoint, pod: Pod) -> bool:
     """Return whether an endpoint is the node of a pod."""
-    node = policies.cluster.nodes.get(pod.node or "")
+    node = policies.snapshot.nodes.get(pod.node or "")
     return (
         node is not None
         and endpoint.address in node.all_addresses

@@ -125,8 +125,8 @@ def collect_references(clusters: Iterable[ClusterSnapshot]) -> PolicyReferences:
             mentions.cidrs.update(map(ip_network, joined_cluster_addresses(peer, cluster)))
         for backends in (backends_of(peer, cluster) for peer in mentions.services):
             mentions.cidrs.update(map(ip_network, backends.addresses))
-            mentions.namespaces.update(namespace for namespace, _ in backends.pods)
-            mentions.pod_label_keys.update(key for _, pods in backends.pods for key in _selector_keys(pods))
+            mentions.namespaces.update(namespace for namespace, _ in backends.pod_selectors)
+            mentions.pod_label_keys.update(key for _, pods in backends.pod_selectors for key in _selector_keys(pods))
     return mentions
 
 

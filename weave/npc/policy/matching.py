@@ -74,7 +74,7 @@ _NOTHING: Labels = {}
 class PolicyIndex:
     """An immutable cluster, with cached lookups of the policies that select each pod."""
 
-    cluster: ClusterSnapshot
+    snapshot: ClusterSnapshot
     _policies_by_pod: dict[tuple[str, str, bool], Sequence[NetworkPolicy]] = field(default_factory=dict, init=False)
     """The NetworkPolicies of each pod, keyed by (namespace, pod name, is ingress), which is fast to hash."""
     _tier_policies_by_pod: dict[tuple[str, str, bool, bool], Sequence[ClusterPolicy]] = field(
@@ -89,20 +89,20 @@ class PolicyIndex:
     @cached_property
     def _policies_by_namespace(self) -> Mapping[str, Sequence[NetworkPolicy]]:
         by_namespace: dict[str, list[NetworkPolicy]] = {}
-        for policy in sorted(self.cluster.policies.values(), key=lambda policy: policy.name):
+        for policy in sorted(self.snapshot.policies.values(), key=lambda policy: policy.name):
             by_namespace.setdefault(policy.namespace, []).append(policy)
         return by_namespace
 
     @cached_property
     def _policies_by_tier(self) -> Mapping[Tier, Sequence[ClusterPolicy]]:
-        ordered = sorted(self.cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
+        ordered = sorted(self.snapshot.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
         return {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
     @cached_property
     def _pods_by_address(self) -> Mapping[IPAddress, Pod]:
         return {
             address: pod
-            for _, pod in sorted(self.cluster.pods.items(), key=lambda entry: str(entry[0]))
+            for _, pod in sorted(self.snapshot.pods.items(), key=lambda entry: str(entry[0]))
             for address in pod.addresses
             if not pod.host_network
         }
@@ -110,7 +110,7 @@ class PolicyIndex:
     @cached_property
     def _nodes_by_address(self) -> Mapping[IPAddress | None, Sequence[Node]]:
         by_address: dict[IPAddress | None, list[Node]] = {}
-        for node in self.cluster.nodes.values():
+        for node in self.snapshot.nodes.values():
             for address in node.all_addresses:
                 by_address.setdefault(address, []).append(node)
         return by_address
@@ -122,7 +122,7 @@ class PolicyIndex:
     def backends(self, peer: ServicePeer) -> ServiceBackends:
         """Return the backends of the services that a `toServices` entry selects. The result is cached."""
         if peer not in self._backends:
-            self._backends[peer] = backends_of(peer, self.cluster)
+            self._backends[peer] = backends_of(peer, self.snapshot)
         return self._backends[peer]
 
     def joined_cluster_ips(self, peer: ClusterPeer) -> frozenset[IPAddress]:
@@ -131,7 +131,7 @@ class PolicyIndex:
         The result is the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
         """
         if peer not in self._joined_addresses:
-            self._joined_addresses[peer] = joined_cluster_addresses(peer, self.cluster)
+            self._joined_addresses[peer] = joined_cluster_addresses(peer, self.snapshot)
         return self._joined_addresses[peer]
 
     def endpoint_at(self, address: IPAddress) -> ConnectionEndpoint:
@@ -140,7 +140,7 @@ class PolicyIndex:
 
     def namespace_labels(self, pod: Pod) -> Labels:
         """Return the labels of a pod's namespace; empty if the namespace is unknown."""
-        namespace: Namespace | None = self.cluster.namespaces.get(pod.namespace)
+        namespace: Namespace | None = self.snapshot.namespaces.get(pod.namespace)
         return namespace.labels if namespace else _NOTHING
 
     def selecting_policies(self, pod: Pod, direction: Direction) -> Sequence[NetworkPolicy]:
@@ -156,7 +156,7 @@ class PolicyIndex:
 
     def tier_policies(self, pod: Pod, direction: Direction, tier: Tier) -> Sequence[ClusterPolicy]:
         """Return the policies of a tier that apply to a pod in one direction, in evaluation order."""
-        if not self.cluster.cluster_policies:
+        if not self.snapshot.cluster_policies:
             return ()
         key = pod.namespace, pod.name, direction is Direction.INGRESS, tier is Tier.ADMIN
         if key not in self._tier_policies_by_pod:
@@ -203,7 +203,7 @@ def matches_peer(
             return _matches_cluster_peer(policies, peer, endpoint)
         case CidrPeer():
             if endpoint.domain:
-                return peer.block.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
+                return peer.cidr.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
             return endpoint.address is not None and is_in_cidr_block(peer, endpoint.address)
         case NodePeer():
             return any(
@@ -217,7 +217,7 @@ def matches_peer(
         case DomainPeer(names):
             if endpoint.domain:
                 return any(matches_domain(name, endpoint.domain) for name in names)
-            return any(endpoint.address in policies.cluster.domains.get(name, ()) for name in names)
+            return any(endpoint.address in policies.snapshot.domains.get(name, ()) for name in names)
         case ExternalPeer(addresses):
             is_node = any(
                 not peer.matches_mesh_addresses or endpoint.address in node.addresses
@@ -234,7 +234,7 @@ def matches_peer(
 
 
 def _matches_cluster_peer(policies: PolicyIndex, peer: ClusterPeer, endpoint: ConnectionEndpoint) -> bool:
-    identity = policies.cluster.cluster_identity
+    identity = policies.snapshot.cluster_identity
     if any(
         matches_peer(policies, local_peer, endpoint, own_namespace=None)
         for local_peer in to_local_cluster_peers(peer, identity)
@@ -250,7 +250,7 @@ def _matches_cluster_peer(policies: PolicyIndex, peer: ClusterPeer, endpoint: Co
 def is_in_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint) -> bool:
     """Return whether an endpoint's address is in the part of `--network-range` that is reserved for other clusters."""
     return endpoint.address is not None and any(
-        is_in_cidr_block(block, endpoint.address) for block in policies.cluster.cluster_identity.other_cluster_ranges
+        is_in_cidr_block(block, endpoint.address) for block in policies.snapshot.cluster_identity.other_cluster_ranges
     )
 
 
@@ -259,7 +259,7 @@ def _is_backend(policies: PolicyIndex, backends: ServiceBackends, endpoint: Conn
         endpoint.pod is not None
         and any(
             _matches_pod_peer(policies, PodPeer(None, pods), endpoint.pod, namespace)
-            for namespace, pods in backends.pods
+            for namespace, pods in backends.pod_selectors
         )
     )
 
@@ -274,7 +274,7 @@ def _matches_pod_peer(policies: PolicyIndex, peer: PodPeer, pod: Pod, own_namesp
 
 def is_in_cidr_block(peer: CidrPeer, address: IPAddress) -> bool:
     """Return whether an address is in a CIDR block and in none of its exceptions."""
-    return address in peer.block and not any(address in inner for inner in peer.excepts)
+    return address in peer.cidr and not any(address in inner for inner in peer.excepts)
 
 
 def matches_ports(ports: Iterable[Port | InvalidRuleEntry] | None, connection: PodConnection) -> bool:

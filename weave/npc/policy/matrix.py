@@ -104,7 +104,7 @@ class ReachabilityMatrix:
 
     @cached_property
     def _has_local_node_peer(self) -> bool:
-        return collect_references([self.policies.cluster]).has_local_node_peer
+        return collect_references([self.policies.snapshot]).has_local_node_peer
 
     def _reachable_on_ports(self, ports: PortEquivalenceClass) -> Sequence[Bits]:
         admitting: dict[Bits, Bits] = {}

@@ -216,7 +216,7 @@ class ClusterPeer:
 class CidrPeer:
     """A CIDR block with exceptions."""
 
-    block: IPNetwork
+    cidr: IPNetwork
     excepts: tuple[IPNetwork, ...] = ()
 
 

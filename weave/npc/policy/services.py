@@ -15,7 +15,7 @@ from weave.npc.policy.selectors import make_selector, selector_matches
 class ServiceBackends:
     """The backends of the services that a `toServices` peer matches, as pod selectors and IP addresses."""
 
-    pods: tuple[tuple[str, Selector], ...]
+    pod_selectors: tuple[tuple[str, Selector], ...]
     """The namespace and the pod selector of each service that has a selector."""
     addresses: frozenset[IPAddress]
 

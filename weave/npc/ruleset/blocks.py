@@ -15,13 +15,13 @@ def format_address(address: IPAddress) -> str:
 @lru_cache(maxsize=1024)  # many policies name the same block
 def block_to_ranges(peer: CidrPeer) -> tuple[str, ...]:
     """Return the sorted IP ranges that remain after subtracting a CIDR block's exceptions; possibly empty."""
-    at = int(peer.block.network_address)
-    end = int(peer.block.broadcast_address)
+    at = int(peer.cidr.network_address)
+    end = int(peer.cidr.broadcast_address)
     ranges: list[tuple[int, int]] = []
     for hole in sorted(
         (int(net.network_address), int(net.broadcast_address))
         for net in peer.excepts
-        if net.version == peer.block.version
+        if net.version == peer.cidr.version
     ):
         if hole[0] > at:
             ranges.append((at, min(hole[0] - 1, end)))
@@ -30,7 +30,7 @@ def block_to_ranges(peer: CidrPeer) -> tuple[str, ...]:
             break
     if at <= end:
         ranges.append((at, end))
-    version = peer.block.version
+    version = peer.cidr.version
     return tuple(
         format_nft_range(format_address(int_to_address(version, first)), format_address(int_to_address(version, last)))
         for first, last in ranges

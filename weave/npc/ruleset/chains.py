@@ -256,7 +256,7 @@ class _ChainWriter:
 
     def _cidr_set_names(self, peer: CidrPeer) -> Iterator[str]:
         """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
-        if peer.block.version == self._family and (ranges := block_to_ranges(peer)):
+        if peer.cidr.version == self._family and (ranges := block_to_ranges(peer)):
             name = f"block{self._family}-{short_hash(ranges)}"
             self._constant[name] = PolicySet(ADDRESS[self._family], frozenset(ranges), is_interval=True)
             yield name

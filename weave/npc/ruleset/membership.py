@@ -178,7 +178,8 @@ class SetMembership:
             self._backends[spec] = backends_of(spec, self._cluster)
         backends = self._backends[spec]
         pods = [
-            self.elements(PodAddressesSpec(namespace, None, selector), family) for namespace, selector in backends.pods
+            self.elements(PodAddressesSpec(namespace, None, selector), family)
+            for namespace, selector in backends.pod_selectors
         ]
         known = self._resolved.get((spec, family))
         if known is None or not all(map(is_, known[0], [backends, *pods])):
@@ -195,7 +196,7 @@ class SetMembership:
         kept.update(
             PodAddressesSpec(namespace, None, selector)
             for backends in self._backends.values()
-            for namespace, selector in backends.pods
+            for namespace, selector in backends.pod_selectors
         )
         self._resolved = {key: cached for key, cached in self._resolved.items() if key[0] in kept}
         for spec in [spec for spec in self._groups if spec not in kept]:

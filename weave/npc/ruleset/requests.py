@@ -45,7 +45,7 @@ Opened = tuple[tuple[str, ContentPattern], ...]
 class PortHttpRules:
     """The HTTP rules for ingress to one pod port, or for a pod's egress to one server port."""
 
-    policies: str
+    policy_names: str
     """The names of the policies with HTTP rules, for display."""
     requests_by_peer_group: Mapping[int, Opened | None]
     """The allowed requests for each peer group that has any access; None allows everything."""
@@ -124,7 +124,7 @@ def _compile_http_rules(
 
     Return the rules by pod IP and port, the peer group id of each CIDR block, and the domain names in the rules.
     """
-    cluster = everything.cluster
+    cluster = everything.snapshot
     pod_ports: list[tuple[IPAddress, int, Pod]] = []
     relevant: dict[NamespacedName, NetworkPolicy] = {}
     for key in sorted(local.pods, key=str):
@@ -170,24 +170,24 @@ class _HttpRuleCompiler:
     """Computes the HTTP rules of one direction and one IP family."""
 
     def __init__(self, filtering: PolicyIndex, family: int, direction: Direction, hosts: Sequence[IPAddress]) -> None:
-        mentions = collect_references([filtering.cluster])
+        mentions = collect_references([filtering.snapshot])
         self._groups = [
             group
-            for group in group_endpoints(filtering.cluster, mentions, family)
+            for group in group_endpoints(filtering.snapshot, mentions, family)
             if group.kind in (GroupKind.PODS, GroupKind.ADDRESSES)
             and not (group.endpoint.pod and group.endpoint.pod.host_network)
         ]
         self._family = family
         self._direction = direction
         if direction is Direction.EGRESS:
-            self._groups += group_learned_addresses(filtering.cluster, mentions, family)
-        self._groups += group_node_addresses(filtering.cluster, mentions, family)
+            self._groups += group_learned_addresses(filtering.snapshot, mentions, family)
+        self._groups += group_node_addresses(filtering.snapshot, mentions, family)
         self._external, pods = (
             {
                 network: index
                 for index, group in enumerate(self._groups)
                 if group.kind is kind
-                for network in _endpoint_group_cidrs(group, filtering.cluster, family)
+                for network in _endpoint_group_cidrs(group, filtering.snapshot, family)
             }
             for kind in (GroupKind.ADDRESSES, GroupKind.PODS)
         )

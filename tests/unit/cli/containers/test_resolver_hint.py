@@ -28,5 +28,7 @@ def test_only_a_container_without_weave_dns_gets_the_warning(
     (tmp_path / "root/etc").mkdir(parents=True)
     (tmp_path / "root/etc/resolv.conf").write_text(f"nameserver {server}\n")
     values = {"attachments": [{"container": "c", "runtime_network": network}], "report": REPORT}
-    warn_without_weave_dns(Mock(value=lambda _method, path: values[path]), ResolvedContainer("c", f"{tmp_path}/ns/net"))
+    warn_without_weave_dns(
+        Mock(request_json=lambda _method, path: values[path]), ResolvedContainer("c", f"{tmp_path}/ns/net")
+    )
     assert ("weave dns args" in capsys.readouterr().err) == is_warned

@@ -116,7 +116,7 @@ def test_options_are_rolled_back_if_the_router_does_not_start(
     monkeypatch.setattr(config, "HOST_ROOT", tmp_path)
     monkeypatch.setenv("WEAVE_SOCKET", str(tmp_path / "weave.sock"))
     monkeypatch.setattr(files, "has_systemd", lambda _root: True)
-    monkeypatch.setattr(files, "service_state", lambda: "active")
+    monkeypatch.setattr(files, "systemd_service_state", lambda: "active")
     monkeypatch.setattr(files, "restart", restart)
     assert "the previous options were restored" in configure("set mtu 1400").stderr
     assert started_with[1:] == [before]

@@ -51,7 +51,9 @@ def test_rmpeer_is_suggested_only_for_revoked_hosts(run: Run, monkeypatch: pytes
 
 async def test_unreachable_clusters_are_listed_but_not_the_hosts_of_a_cluster_that_has_left() -> None:
     revocations = FakeRevocations(offline=("down", "departed"))
-    call = SimpleNamespace(texts={"peer": ["h2"], "keep": []}.get, text=lambda _name: None, flag=lambda _name: True)
+    call = SimpleNamespace(
+        list_argument={"peer": ["h2"], "keep": []}.get, text_argument=lambda _name: None, flag=lambda _name: True
+    )
     rows = [{"Name": "east", "State": "unreachable"}, {"Name": "north", "State": "left"}]
     clusters = SimpleNamespace(departed_hosts=lambda: {"departed"}, reports=lambda: rows)
     reply = await _revoke(revocations, clusters, call)  # type: ignore[arg-type]

@@ -240,7 +240,7 @@ spec:
 
 
 def test_a_directory_without_pods_is_evaluated_with_the_routers_joined_clusters(tmp_path, router):
-    router.cluster = lambda: {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]}
+    router.local_cluster = lambda: {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]}
     router.joined_endpoints = lambda: [
         {"cluster": "east", "addresses": [address], "labels": {"app": app}, "host": False, "kubernetes_labels": {}}
         for address, app in (("10.48.0.1", "web"), ("10.48.0.2", "job"))

@@ -52,7 +52,7 @@ def answer(verb: str, *, is_guarded: bool) -> tuple[int, Any]:
         "CNI_PATH": "/opt/cni/bin",
     }
     body = encode_request(RawCniRequest(environment, json.dumps(CONF).encode()))
-    status, messages = trio.run(CniServer({"weave-net": plugin}, lambda *_: None).answer, "weave-net", body)
+    status, messages = trio.run(CniServer({"weave-net": plugin}, lambda *_: None).handle_request, "weave-net", body)
     return status, json.loads(messages or "{}").get("code")
 
 

@@ -354,10 +354,10 @@ async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_
         components = SimpleNamespace(me=ME, mesh=SimpleNamespace(core=core), ipam=made.address_manager.ipam)
         control = RouterControl(components, on_stop=None)
         with pytest.raises(Conflict, match=r"another machine runs with the key .*--force"):
-            await control.hand_over()
+            await control.hand_over_ranges()
         assert made.service.view().owners[0].peer == ME
         core.has_clone = lambda: False
-        await control.hand_over()
+        await control.hand_over_ranges()
 
 
 @pytest.mark.parametrize(("ident", "instead"), [("weave:expose", "weave hide"), ("weave:extern", "weave dns rm")])

@@ -33,9 +33,9 @@ def found() -> AdoptedFdbEntries:
 def test_all_entries_are_kept_while_no_peer_is_known() -> None:
     left = found()
     left.reconcile([], now=1.0)
-    assert [remote.vtep for remote in left.remotes([])] == [H2, H3]
+    assert [remote.vtep for remote in left.remote_vteps([])] == [H2, H3]
     assert [endpoint.mac for endpoint in left.endpoints([], matches_none)] == [C2.mac, C3.mac]
-    peers = {remote.peer for remote in left.remotes([])}
+    peers = {remote.peer for remote in left.remote_vteps([])}
     assert {endpoint.peer for endpoint in left.endpoints([], matches_none)} == peers
 
 
@@ -43,7 +43,7 @@ def test_adopted_entries_of_a_known_peer_are_superseded_after_its_greeting() -> 
     left, remotes = found(), [Remote(P2, H2)]
     left.reconcile([LINK2], now=1.0)
     assert left.deadline() == 1.0 + ANNOUNCE_S
-    assert [remote.vtep for remote in left.remotes(remotes)] == [H2, H3]
+    assert [remote.vtep for remote in left.remote_vteps(remotes)] == [H2, H3]
     assert left.endpoints(remotes, matches_none)[0] == replace(C2, peer=P2)
     left.reconcile([LINK2], now=1.0 + ANNOUNCE_S)
     assert [endpoint.mac for endpoint in left.endpoints(remotes, matches_none)] == [C3.mac]
@@ -74,7 +74,7 @@ def test_nothing_is_kept_for_ever_nor_where_plain_traffic_may_not_go() -> None:
     left.reconcile([], now=EXPIRY_S)
     assert not left
     assert left.deadline() == float("inf")
-    assert (left.remotes([]), left.endpoints([], matches_none)) == ([], [])
+    assert (left.remote_vteps([]), left.endpoints([], matches_none)) == ([], [])
 
 
 def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
@@ -82,12 +82,12 @@ def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
     link = LinkDecision(P2, "h2", MODE_SLEEVE, H2, "")
     left.reconcile([link], now=1.0)
     named = [Remote(P2, None)]
-    assert left.remotes(named) == [Remote(P2, None), Remote(P3, None)]
+    assert left.remote_vteps(named) == [Remote(P2, None), Remote(P3, None)]
     assert left.endpoints(named, matches_none) == [replace(C2, peer=P2), replace(C3, peer=P3)]
     left.reconcile([link], now=1.0 + ANNOUNCE_S)
     assert left.endpoints(named, matches_none) == [replace(C3, peer=P3)]
     left.remove_destinations([P3])
-    assert left.remotes(named) == named
+    assert left.remote_vteps(named) == named
 
 
 def test_only_hosts_with_an_ip_of_the_local_cluster_stay_after_it_has_left() -> None:

@@ -68,7 +68,7 @@ class FakeMesh:
     def identity_of(self, peer: PeerName) -> bytes:
         return IDENTITY.encode()
 
-    def addresses(self) -> tuple[str, ...]:
+    def underlay_addresses(self) -> tuple[str, ...]:
         return self.advertised
 
     def advertise(self, addresses: Sequence[str]) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from weave.controllers.links.multicast import ALL_GROUPS, SETTLE_S, GroupMembershipTable
 from weave.names import PeerName
-from weave.net import Mac, Membership
+from weave.net import Mac, MulticastMembership
 
 H2, H3 = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
 PEERS = (H2, H3)
@@ -44,7 +44,7 @@ def test_a_late_member_is_served_as_soon_as_it_is_known() -> None:
 
 def test_a_group_with_members_on_this_host_alone_stays_here() -> None:
     made = groups()
-    made.local = Membership(frozenset({OTHER}), everything=False)
+    made.local = MulticastMembership(frozenset({OTHER}), everything=False)
     made.receivers_by_group(PEERS, NOW)
     assert made.receivers_by_group(PEERS, LATER)[OTHER] == frozenset()
 

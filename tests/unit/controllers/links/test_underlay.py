@@ -26,7 +26,7 @@ def peer(**changes):
     given = {
         "name": PeerName("02:00:00:00:00:02"),
         "nickname": "h2",
-        "connected_from": THERE,
+        "control_connection_address": THERE,
         "advertised_addresses": (THERE,),
         "has_password": True,
         "trusts_local_host": True,
@@ -54,24 +54,28 @@ def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
         (decide(peer(has_password=True, trusts_local_host=False), encrypts=False), MODE_SLEEVE, "of that peer"),
         (decide(peer(has_password=False), encrypts=True, trusted=()), MODE_SLEEVE, "of this host"),
         (
-            decide(peer(connected_from=None, trusts_local_host=None, verified_address=THERE)),
+            decide(peer(control_connection_address=None, trusts_local_host=None, verified_address=THERE)),
             MODE_VXLAN,
             "both ends trust",
         ),
         (
-            decide(peer(connected_from=None, trusts_local_host=None)),
+            decide(peer(control_connection_address=None, trusts_local_host=None)),
             MODE_SLEEVE,
             "has not proved that it is at 192.0.2.2",
         ),
         (
-            decide(peer(connected_from=None, trusts_local_host=None, trusted_subnets=(ELSEWHERE,))),
+            decide(peer(control_connection_address=None, trusts_local_host=None, trusted_subnets=(ELSEWHERE,))),
             MODE_SLEEVE,
             "of that peer",
         ),
-        (decide(peer(connected_from=None, trusts_local_host=None, trusted_subnets=())), MODE_SLEEVE, "of that peer"),
-        (decide(peer(connected_from=None, advertised_addresses=())), MODE_SLEEVE, "no underlay address"),
         (
-            decide(peer(connected_from=None, advertised_addresses=(ip_address("2001:db8::2"),))),
+            decide(peer(control_connection_address=None, trusts_local_host=None, trusted_subnets=())),
+            MODE_SLEEVE,
+            "of that peer",
+        ),
+        (decide(peer(control_connection_address=None, advertised_addresses=())), MODE_SLEEVE, "no underlay address"),
+        (
+            decide(peer(control_connection_address=None, advertised_addresses=(ip_address("2001:db8::2"),))),
             MODE_SLEEVE,
             "no underlay address",
         ),
@@ -87,7 +91,10 @@ def test_plain_traffic_needs_trust_on_both_ends_once_a_password_is_set(case, mod
     [
         (decide(peer(supports_sleeve=False), trusted=()), "that peer has no TAP devices"),
         (decide(peer(), trusted=(), ability=LinkCapabilities(supports_sleeve=False)), "this host has no TAP devices"),
-        (decide(peer(connected_from=None, advertised_addresses=(), supports_sleeve=False)), "no underlay address"),
+        (
+            decide(peer(control_connection_address=None, advertised_addresses=(), supports_sleeve=False)),
+            "no underlay address",
+        ),
     ],
 )
 def test_where_an_end_has_no_sleeve_nothing_is_sent(case, says):
@@ -145,10 +152,10 @@ GATEWAY = ip_address("203.0.113.1")
     [
         (peer(), False),
         (peer(observed_address=HERE), False),
-        (peer(connected_from=GATEWAY), True),
+        (peer(control_connection_address=GATEWAY), True),
         (peer(observed_address=GATEWAY), True),
-        (peer(connected_from=None, advertised_addresses=()), False),
-        (peer(connected_from=GATEWAY, advertised_addresses=()), False),
+        (peer(control_connection_address=None, advertised_addresses=()), False),
+        (peer(control_connection_address=GATEWAY, advertised_addresses=()), False),
     ],
 )
 def test_translation_is_noticed_by_both_ends(case, translated):

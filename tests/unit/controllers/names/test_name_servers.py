@@ -16,7 +16,7 @@ def test_a_peer_is_recent_for_a_minute_after_it_went() -> None:
     peers = RecentlyReachablePeers()
     assert peers.update(frozenset((A, B)), 0) == frozenset()
     assert peers.update(frozenset((A,)), 10) == {B}
-    assert peers.deadline(11) == 10 + RESTART_S
+    assert peers.next_expiry_time(11) == 10 + RESTART_S
     assert peers.update(frozenset((A,)), 10 + RESTART_S - 1) == {B}
     assert peers.update(frozenset((A,)), 10 + RESTART_S) == frozenset()
 

@@ -46,9 +46,9 @@ def test_a_snapshot_gives_the_answers_of_the_router(name: str, network: str, las
     store = build_store()
     restored = restore_snapshot(json.loads(json.dumps(take_snapshot(store))))
     query = bytes.fromhex("0007 0100 0001 0000 0000 0000") + labels_to_wire(labels_of(name)) + b"\0\1\0\1"
-    reply = ContainerDnsView(restored).reply(query, [network])
+    reply = ContainerDnsView(restored).answer_query(query, [network])
     assert reply is not None
-    assert (reply, reply[-1]) == (ContainerDnsView(store).reply(query, [network]), last_byte)
+    assert (reply, reply[-1]) == (ContainerDnsView(store).answer_query(query, [network]), last_byte)
 
 
 def test_the_standby_closes_its_queue_and_removes_its_marker_if_no_router_returns(tmp_path: Path) -> None:

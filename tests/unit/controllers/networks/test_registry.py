@@ -89,8 +89,8 @@ def test_senseless_entries_of_others_are_counted() -> None:
 
 async def test_a_service_with_another_configuration_on_another_host_is_reported(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore())
-    await networks.put("a", NetworkEntry("app_default", (FRONT,), services=(("db", "1"), ("web", "2"))))
-    remote = NetworkEntry("app_default", (FRONT,), services=(("cache", "3"), ("db", "4"), ("web", "2")))
+    await networks.put("a", NetworkEntry("app_default", (FRONT,), compose_service_digests=(("db", "1"), ("web", "2"))))
+    remote = NetworkEntry("app_default", (FRONT,), compose_service_digests=(("cache", "3"), ("db", "4"), ("web", "2")))
     networks.entries_changed([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
     [warning] = warning_texts(networks.component)
     assert f"app_default is shared with {OTHERS[0]}, which runs db with a different configuration" in warning

@@ -14,7 +14,7 @@ TCP, UDP = Frontend(SHOP, "tcp", 80), Frontend(SHOP, "udp", 80)
 POOL = Pool(
     (BackendAddress(READY, 8080),),
     standby_backends=frozenset({BackendAddress(STANDBY, 8080)}),
-    draining=frozenset({BackendAddress(DRAINING, 8080)}),
+    draining_backends=frozenset({BackendAddress(DRAINING, 8080)}),
 )
 NOW = BackendPoolSnapshot({TCP: POOL, UDP: POOL}, (), {READY, DRAINING})
 

@@ -13,7 +13,7 @@ from weave.features.bgp.messages import (
     MessageReader,
     MessageType,
     OpenMessage,
-    Path,
+    PathAttributes,
     decode_open,
     encode_end_of_rib,
     encode_message,
@@ -24,7 +24,7 @@ from weave.features.bgp.messages import (
 from weave.features.bgp.session import describe_notification
 
 ME = OpenMessage(64513, 90, IPv4Address("192.0.2.1"), frozenset({4, 6}), has_route_refresh=True, restart_time_s=120)
-V4 = Path(64513, is_ibgp=False, next_hop=ip_address("192.0.2.1"))
+V4 = PathAttributes(64513, is_ibgp=False, next_hop=ip_address("192.0.2.1"))
 
 
 def body_of(data: bytes) -> bytes:
@@ -89,7 +89,7 @@ def test_encoding_of_an_ipv4_update() -> None:
 
 
 def test_ibgp_routes_have_local_pref_and_an_empty_as_path() -> None:
-    (update,) = encode_routes([ip_network("10.32.0.0/12")], Path(64513, is_ibgp=True, next_hop=V4.next_hop))
+    (update,) = encode_routes([ip_network("10.32.0.0/12")], PathAttributes(64513, is_ibgp=True, next_hop=V4.next_hop))
     assert bytes.fromhex("400200400504 00000064") in update
 
 
@@ -101,7 +101,7 @@ def test_ibgp_routes_have_local_pref_and_an_empty_as_path() -> None:
     ],
 )
 def test_router_without_four_octet_as_support_gets_two_octet_numbers(asn: int, expected: str) -> None:
-    path = Path(asn, is_ibgp=False, next_hop=V4.next_hop, has_four_octet_as=False)
+    path = PathAttributes(asn, is_ibgp=False, next_hop=V4.next_hop, has_four_octet_as=False)
     (update,) = encode_routes([ip_network("10.32.0.0/12")], path)
     assert bytes.fromhex(expected) in update
 
@@ -114,7 +114,9 @@ def test_open_sets_the_restart_bit_and_uses_as_trans_for_a_four_octet_as() -> No
 
 
 def test_encoding_of_an_ipv6_update() -> None:
-    (update,) = encode_routes([ip_network("fd00:32::/64")], Path(1, is_ibgp=False, next_hop=ip_address("fd00::1")))
+    (update,) = encode_routes(
+        [ip_network("fd00:32::/64")], PathAttributes(1, is_ibgp=False, next_hop=ip_address("fd00::1"))
+    )
     assert bytes.fromhex("800e 1e 0002 01 10 fd000000000000000000000000000001 00 40 fd00003200000000") in update
 
 

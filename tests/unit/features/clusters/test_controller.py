@@ -26,7 +26,7 @@ from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.clusters import controller
-from weave.features.clusters.controller import ClusterDependencies, Clusters
+from weave.features.clusters.controller import ClusterController, ClusterDependencies
 from weave.features.clusters.exchange import ImportTargets
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
 from weave.features.clusters.kernel_routes import ClusterRoutes
@@ -85,7 +85,7 @@ class Host:
         self.record_store = RecordStore(me=self.me, cluster_name=decode_cluster(cluster).name)
         self.routes, self.host_routes = Routes(list, ()), list[ForeignRoute]()
         self.tunnels: set[str] = set()
-        self.clusters = Clusters(
+        self.clusters = ClusterController(
             decode_cluster(cluster),
             [ip_network("10.32.0.0/11")],
             [address_of(peer.mesh) for peer in cluster_peers],

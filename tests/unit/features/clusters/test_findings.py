@@ -41,20 +41,20 @@ def test_a_cluster_that_has_joined_no_other_cluster_has_no_finding() -> None:
 
 
 def test_faults_of_a_cluster_and_of_its_hosts() -> None:
-    assert faults(replace(healthy(), reachable={W1})) == [("broken", "no host of the cluster east is reachable")]
-    assert faults(replace(healthy(), reachable={W1, E1}, peers_with_link_down={W1, E1, E2})) == [
+    assert faults(replace(healthy(), reachable_peers={W1})) == [("broken", "no host of the cluster east is reachable")]
+    assert faults(replace(healthy(), reachable_peers={W1, E1}, peers_with_link_down={W1, E1, E2})) == [
         ("doubt", "cannot reach e2 in the cluster east"),
         ("broken", "there is no data path to e1 in the cluster east"),
     ]
 
 
 def test_the_finding_and_the_warning_about_an_unreachable_cluster_are_shown_once() -> None:
-    [found] = replace(healthy(), reachable={W1}).findings()
+    [found] = replace(healthy(), reachable_peers={W1}).findings()
     assert len(merge_findings([found, codes.CLUSTER_UNREACHABLE.finding(found.host, cluster="east")])) == 1
 
 
 def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:
-    assert [item.command for item in replace(healthy(), reachable={W1}).findings()] == [""]
+    assert [item.command for item in replace(healthy(), reachable_peers={W1}).findings()] == [""]
 
 
 @pytest.mark.parametrize(
@@ -67,8 +67,8 @@ def test_the_command_for_an_unreachable_cluster_changes_nothing() -> None:
         (healthy(), "10.40.0.1", None, "no container or host of the cluster east has 10.40.0.1"),
         (healthy(), "10.44.0.1", None, "this host ignores the cluster twin: 10.40.0.0/13 overlaps cluster east"),
         (healthy(), "10.60.0.1", None, "10.60.0.1 is in --network-range, but in no joined cluster"),
-        (replace(healthy(), reachable={W1}), "10.40.0.1", E1, "no host of the cluster east is reachable"),
-        (replace(healthy(), reachable={W1, E2}), "10.40.0.1", E1, "cannot reach e1 in the cluster east"),
+        (replace(healthy(), reachable_peers={W1}), "10.40.0.1", E1, "no host of the cluster east is reachable"),
+        (replace(healthy(), reachable_peers={W1, E2}), "10.40.0.1", E1, "cannot reach e1 in the cluster east"),
         (
             replace(healthy(), peers_with_link_down={E1}),
             "10.40.0.1",

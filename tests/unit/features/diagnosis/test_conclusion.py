@@ -133,7 +133,7 @@ def test_an_answered_probe_is_not_ok_for_an_external_client_whose_policy_was_not
 
 
 def test_silent_datagrams_do_not_refute_a_firewall_rule() -> None:
-    unresponsive: ProbeResult = replace(sent("udp/53", 3), answered=0)
+    unresponsive: ProbeResult = replace(sent("udp/53", 3), answered_count=0)
     assert outcome(path(unresponsive, services=("udp/53",)))[0] == "ok"
     assert outcome(path(unresponsive, services=("udp/53",), cause=DROP))[0] == "broken"
     down = step("router", "doubt", "h2 is down", code="trace-host-unreachable")
@@ -147,7 +147,7 @@ def test_a_dead_service_ip_fails_although_its_backend_works() -> None:
 
 
 def test_a_partly_answered_probe_does_not_refute_a_firewall_rule() -> None:
-    partial: ProbeResult = replace(OPEN, answered=2, verdict=step("packets", "doubt", "1 of 3 got no reply"))
+    partial: ProbeResult = replace(OPEN, answered_count=2, verdict=step("packets", "doubt", "1 of 3 got no reply"))
     assert outcome(path(partial, cause=DROP))[0] == "broken"
 
 

@@ -97,8 +97,11 @@ BROKEN = [
     (dropping("output"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) to h2"),
     (dropping("input", "bridge"), "drops DNS queries from containers (udp/53)"),
     (filtered(dropping("forward")), "drops packets between containers: `drop`, and bridge-nf-call-iptables is 1"),
-    (replace(FINE, router=ProcessFacts(7, "S", 1000, 1024)), "router: the router process 7 has 1000 of at most 1024"),
-    (replace(FINE, sleeve=ProcessFacts(8, "T")), "sleeve: the sleeve process 8 is stopped (state T)"),
+    (
+        replace(FINE, router_process=ProcessFacts(7, "S", 1000, 1024)),
+        "router: the router process 7 has 1000 of at most 1024",
+    ),
+    (replace(FINE, sleeve_process=ProcessFacts(8, "T")), "sleeve: the sleeve process 8 is stopped (state T)"),
     (replace(FINE, disk=DiskFacts("/x", 1 << 10, is_read_only=False)), "disk: the disk of /x has 0 MiB free"),
     (replace(FINE, disk=DiskFacts("/x", 1 << 40, is_read_only=True)), "disk: the file system of /x is read-only"),
     (replace(FINE, is_npc_stopped=True), "policy: weave-npc is not running on this host"),
@@ -162,9 +165,9 @@ def test_the_kernel_is_checked_without_a_router() -> None:
 
 
 def test_an_underlay_mtu_that_is_too_small_is_reported() -> None:
-    [reported] = found(replace(FINE, mtus={"eth0": 1300}))
+    [reported] = found(replace(FINE, mtu_by_device={"eth0": 1300}))
     assert reported.startswith("doubt mtu: eth0 has MTU 1300, but VXLAN needs 1500")
-    assert found(replace(FINE, mtus={"eth0": 1500})) == []
+    assert found(replace(FINE, mtu_by_device={"eth0": 1500})) == []
 
 
 def test_notrack_is_harmless_if_the_host_masquerades_nothing() -> None:

@@ -63,13 +63,13 @@ def outcome(report: CheckResult) -> object:
 def problems() -> list[Finding]:
     return [
         known.finding("h2", other_host="h1")
-        for known in codes.catalogue().values()
+        for known in codes.finding_types_by_code().values()
         if known.severity in ("broken", "doubt")
     ]
 
 
 def paths_with(cause: Finding) -> Iterator[object]:
-    for packets in (OPEN, SHUT, replace(sent("tcp/5432", 3), answered=0)):
+    for packets in (OPEN, SHUT, replace(sent("tcp/5432", 3), answered_count=0)):
         checked = path(packets, cause=cause)
         yield (
             outcome(build_check_result([checked])),

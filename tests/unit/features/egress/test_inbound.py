@@ -17,7 +17,7 @@ STATE = EgressTableContents(
 SOCKET = TcpSocket(CONTAINER, 80, REMOTE, 40000, TCP_ESTABLISHED)
 SENT = NatEntry(IPPROTO_TCP, CONTAINER, 80, REMOTE, 40000, REMOTE, 40000, CONTAINER, 80, True, tcp_state=3)
 RECEIVED = NatEntry(IPPROTO_TCP, REMOTE, 40000, CONTAINER, 80, CONTAINER, 80, REMOTE, 40000, True, tcp_state=3)
-DNATTED_UDP = RECEIVED._replace(protocol=IPPROTO_UDP, address=VIP, tcp_state=0)
+DNATTED_UDP = RECEIVED._replace(protocol=IPPROTO_UDP, original_destination=VIP, tcp_state=0)
 
 
 def test_only_open_sockets_on_a_listening_port_were_accepted() -> None:
@@ -46,5 +46,5 @@ def test_connections_of_other_containers_need_no_element() -> None:
 
 
 def test_a_udp_flow_is_inbound_only_if_this_host_dnats_it() -> None:
-    entries = [DNATTED_UDP, DNATTED_UDP._replace(address=CONTAINER, client_port=1, source_port=1)]
+    entries = [DNATTED_UDP, DNATTED_UDP._replace(original_destination=CONTAINER, client_port=1, source_port=1)]
     assert find_inbound_connections(STATE, {CONTAINER}, [], entries) == {DNATTED_UDP.reply_tuple}

@@ -21,7 +21,7 @@ from weave.dns.labels import labels_of
 from weave.features.exports.addresses import ClusterSetIps
 from weave.features.exports.controller import ExportDependencies, Exports
 from weave.ipam import Allocators
-from weave.ipam.bootstrap.modes import Consensus
+from weave.ipam.bootstrap.modes import ConsensusMode
 from weave.kube.exports.controller import ServiceExports
 from weave.kube.informer import Informer
 from weave.kube.node.clients import RouterClient
@@ -43,7 +43,7 @@ class Router(Host):
         self.ipam = Allocators.for_ranges(
             {subnet: subnet},
             me=self.me,
-            init=Consensus(1),
+            init=ConsensusMode(1),
             store=self.store,
             publish=lambda *_: None,
             send=lambda *_: None,

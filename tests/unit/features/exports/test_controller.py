@@ -122,9 +122,11 @@ async def test_docker_containers_resolve_exported_services_unless_their_network_
         await sync(east, "web")
         await until(west.resolve)
         view, query, missing = ContainerDnsView(west.record_store), make_query(NAME, "A"), make_query(f"x.{NAME}", "A")
-        assert {item.address for item in read(view.reply(query.to_wire(), [""]), query).answer[0]} == west.resolve()
-        assert rcode(read(view.reply(missing.to_wire(), [""]), missing)) == "NXDOMAIN"
-        assert view.reply(query.to_wire(), ["shop_back"]) is None
+        assert {
+            item.address for item in read(view.answer_query(query.to_wire(), [""]), query).answer[0]
+        } == west.resolve()
+        assert rcode(read(view.answer_query(missing.to_wire(), [""]), missing)) == "NXDOMAIN"
+        assert view.answer_query(query.to_wire(), ["shop_back"]) is None
 
 
 async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monkeypatch):

@@ -14,7 +14,7 @@ from weave.wire import WireError, unpack
 WEST, EAST = decode_cluster("west 10.32.0.0/13"), decode_cluster("east 10.40.0.0/13")
 ADDRESSES = {"w1": "10.32.0.1", "w2": "10.32.0.2", "e1": "10.40.0.1", "e2": "10.40.0.2"}
 HOSTS = ClusterSet("w1", {"w1": WEST, "w2": WEST, "e1": EAST, "e2": EAST}, frozenset(ADDRESSES))
-CUT_OFF = replace(HOSTS, reachable=frozenset({"w1", "w2"}), unreachable_clusters=frozenset({EAST}))
+CUT_OFF = replace(HOSTS, reachable_peers=frozenset({"w1", "w2"}), unreachable_clusters=frozenset({EAST}))
 HTTP, VIP = ExportedPort("http", "tcp", 80), ip_address("10.32.9.9")
 
 
@@ -81,7 +81,9 @@ def test_a_headless_name_omits_the_pods_of_an_unreachable_cluster_whose_export_s
 
 
 def test_the_export_of_a_dead_host_does_not_outlive_an_unexport():
-    assert merge_exports("shop/web", {"e2": export("e2")}, replace(HOSTS, reachable=frozenset({"w1", "e1"}))) is None
+    assert (
+        merge_exports("shop/web", {"e2": export("e2")}, replace(HOSTS, reachable_peers=frozenset({"w1", "e1"}))) is None
+    )
 
 
 def test_a_cluster_cannot_export_addresses_or_weave_services_of_another_cluster():

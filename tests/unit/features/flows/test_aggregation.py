@@ -64,28 +64,28 @@ def seen(store: FlowStore, now: float = 100.0, since_s: float = 3600) -> list[tu
 
 
 def test_only_the_increase_since_the_last_reading_is_added(store: FlowStore) -> None:
-    store.update({"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}}, 0)
-    store.update({"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}}, 10)
-    store.update({"opened4": {key(WEB, DB): 5}, "carried4": {key(WEB, DB): 1000}}, 20)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}}, 10)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 5}, "carried4": {key(WEB, DB): 1000}}, 20)
     assert seen(store) == [("web", "b" * 12, 5, 1000)]
 
 
 def test_a_smaller_total_is_that_of_a_new_element(store: FlowStore) -> None:
-    store.update({"opened4": {key(WEB, DB): 7}}, 0)
-    store.update({"opened4": {key(WEB, DB): 2}}, 10)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 7}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 2}}, 10)
     assert seen(store) == [("web", "b" * 12, 9, 0)]
 
 
 def test_a_recent_period_is_summed_up_to_the_minute(store: FlowStore) -> None:
     for minute in range(5):
-        store.update({"opened4": {key(WEB, DB): minute + 1}}, minute * 60)
+        store.add_counter_deltas({"opened4": {key(WEB, DB): minute + 1}}, minute * 60)
     assert seen(store, now=240, since_s=60) == [("web", "b" * 12, 2, 0)]
     assert seen(store, now=1000, since_s=60) == []
 
 
 def test_a_udp_flow_is_one_connection_however_many_packets_began_it(store: FlowStore) -> None:
-    store.update({"opened4": {key(WEB, DB, UDP): 3}}, 0)
-    store.update({"opened4": {key(WEB, DB, UDP): 5}}, 10)
+    store.add_counter_deltas({"opened4": {key(WEB, DB, UDP): 3}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB, UDP): 5}}, 10)
     assert seen(store) == [("web", "b" * 12, 1, 0)]
 
 
@@ -95,30 +95,30 @@ def test_a_udp_flow_is_one_connection_however_many_packets_began_it(store: FlowS
     ids=["container", "unknown container", "host", "outside"],
 )
 def test_the_server_counts_only_clients_that_no_other_host_counts(store: FlowStore, client: str, counts: bool) -> None:
-    store.update({"served4": {key(client, DB): 2}}, 0)
+    store.add_counter_deltas({"served4": {key(client, DB): 2}}, 0)
     assert [row[2:] for row in seen(store)] == ([(2, None)] if counts else [])
 
 
 def test_flooded_packets_are_not_counted(store: FlowStore, ends: EndpointNameResolver) -> None:
     publish(ends, [endpoint("a" * 64, WEB, is_local=False), endpoint("b" * 64, DB)])
-    store.update({"opened4": {key(WEB, DB): 1, key(DB, WEB): 1}, "carried4": {key(WEB, DB): 60}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 1, key(DB, WEB): 1}, "carried4": {key(WEB, DB): 60}}, 0)
     assert seen(store) == [("b" * 12, "web", 1, 0)]
 
 
 def test_removed_container_keeps_its_name_after_address_reuse(store: FlowStore, ends: EndpointNameResolver) -> None:
     publish(ends, [endpoint("b" * 64, DB)])
-    store.update({"opened4": {key(WEB, DB): 1}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 1}}, 0)
     publish(ends, [endpoint("c" * 64, DB), endpoint("d" * 64, WEB)])
-    store.update({"opened4": {key(WEB, DB): 5}}, 10)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 5}}, 10)
     assert seen(store) == [("web", "c" * 12, 4, 0), ("web", "b" * 12, 1, 0)]
     assert seen(decode_store(encode_store(store), ends)) == seen(store)
 
 
 def test_an_end_that_becomes_known_later_gets_its_name(store: FlowStore, ends: EndpointNameResolver) -> None:
     late = "10.32.0.3"
-    store.update({"opened4": {key(WEB, late): 1}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, late): 1}}, 0)
     publish(ends, [endpoint("a" * 64, WEB), endpoint("e" * 64, late)])
-    store.update({"opened4": {key(WEB, late): 2}}, 10)
+    store.add_counter_deltas({"opened4": {key(WEB, late): 2}}, 10)
     assert seen(store) == [("web", "e" * 12, 2, 0)]
 
 
@@ -160,21 +160,21 @@ def test_only_changed_endpoints_are_processed_in_batches(monkeypatch: pytest.Mon
 
 @pytest.mark.slow
 def test_flows_expire_after_an_hour_or_when_the_store_is_full(store: FlowStore) -> None:
-    store.update({"opened4": {key(WEB, DB): 1}}, 0)
-    store.update({"opened4": {key(WEB, DB): 1, key(DB, WEB): 1}}, 3601)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 1}}, 0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 1, key(DB, WEB): 1}}, 3601)
     assert len(store.flows) == 1
     many = {key(WEB, str(ip_address(0x0A300000 + number))): 1 for number in range(MAX_FLOWS)}
-    store.update({"opened4": many}, 3700)
+    store.add_counter_deltas({"opened4": many}, 3700)
     assert len(store.flows) == MAX_FLOWS
     assert key(DB, WEB) not in store.flows
 
 
 def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNameResolver) -> None:
     totals = {"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}, "served4": {key(OUTSIDE, DB): 1}}
-    store.update(totals, 0)
+    store.add_counter_deltas(totals, 0)
     restored = decode_store(encode_store(store), ends)
     assert seen(restored) == seen(store)
-    restored.update({**totals, "opened4": {key(WEB, DB): 4}}, 60)
+    restored.add_counter_deltas({**totals, "opened4": {key(WEB, DB): 4}}, 60)
     assert seen(restored) == [("web", "b" * 12, 4, 900), (OUTSIDE, "b" * 12, 1, None)]
 
 
@@ -197,7 +197,7 @@ def test_a_file_that_makes_no_sense_is_refused(ends: EndpointNameResolver, text:
 
 def test_cached_bytes_of_both_directions_count_for_their_connection(store: FlowStore) -> None:
     web, db = ip_address(WEB).packed, ip_address(DB).packed
-    store.update({"opened4": {key(WEB, DB): 1}, "carried4": {key(WEB, DB): 100}}, 100.0)
+    store.add_counter_deltas({"opened4": {key(WEB, DB): 1}, "carried4": {key(WEB, DB): 100}}, 100.0)
     store.add_flow_cache_bytes(
         {(web, db, TCP, 40000, 80): 20, (db, web, TCP, 80, 40000): 3, (db, web, TCP, 40000, 81): 9}, 100.0
     )

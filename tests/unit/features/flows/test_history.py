@@ -88,14 +88,14 @@ def test_a_file_that_makes_no_sense_is_reported_and_replaced(
 def test_history_survives_a_reboot(tmp_path: Path) -> None:
     store = FlowStore(EndpointNameResolver([ip_network("10.32.0.0/12")], "weave.local.", None))
     key = ip_address("198.51.100.7").packed + ip_address("10.32.0.2").packed + bytes([TCP, 0, 0, 0, 0, 80, 0, 0])
-    store.update({"served4": {key: 3}}, time.monotonic())
+    store.add_counter_deltas({"served4": {key: 3}}, time.monotonic())
     before, after = (HistoryFile(tmp_path / "flows", "h1") for _ in range(2))
     before.merge_new_flows(store)
     before.save()
     after.load()
-    [found] = after.reports(7 * DAY_S, [])
+    [found] = after.flow_reports(7 * DAY_S, [])
     assert (found["From"]["Address"], found["To"]["Address"], found["Port"]) == ("198.51.100.7", "10.32.0.2", 80)
-    assert after.reports(7 * DAY_S, [found]) == []
+    assert after.flow_reports(7 * DAY_S, [found]) == []
 
 
 def test_a_host_without_new_connections_writes_nothing(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from weave.features.revocation.controller import (
     RECORD_KEY,
     TABLE,
     KnownHosts,
-    Revocations,
+    RevocationController,
     TunnelOperations,
 )
 from weave.features.revocation.gate import RevocationGate
@@ -73,7 +73,7 @@ class Host:
             self.meshes.append(InterClusterService(self.mesh, make_service(nickname, seed=self.seed).core))
         self.tunnel_psks: tuple[bytes, ...] = ()
         self.removals = 0
-        self.revocations = Revocations(
+        self.revocations = RevocationController(
             self.name,
             gate,
             self.meshes,
@@ -418,6 +418,8 @@ async def test_a_revoked_host_cannot_retire_the_new_password_of_a_host_that_stil
             x.revocations.plan_revocation(())
         gate = x.mesh.gate  # a modified router omits that check
         members = x.revocations._peer_identities({x.name, b.name})
-        gate.adopt(gate.keyring.revoke((), members, controller.Secret("own", stretch("own")), b"1" * 16))
+        gate.apply_revocation_record(
+            gate.keyring.revoke((), members, controller.Secret("own", stretch("own")), b"1" * 16)
+        )
         await until(lambda: b.revocations.component.refusal_counts() or b.removals)
         assert b.password == a.password

@@ -63,7 +63,7 @@ def test_only_members_receive_the_record_and_before_the_eviction(gate: Revocatio
     links = [connect(gate, hello) for hello in (MEMBER, REVOKED, UNLISTED)]
     at_eviction = []
     gate.on_password_replaced.subscribe(lambda: at_eviction.append([link.passwords for link in links]))
-    gate.adopt(RECORD)
+    gate.apply_revocation_record(RECORD)
     assert at_eviction == [[[NEW.password], [], []]]
     assert links[0].sent[0].destination == MEMBER.identity.name
 
@@ -71,7 +71,7 @@ def test_only_members_receive_the_record_and_before_the_eviction(gate: Revocatio
 def test_a_closed_link_receives_no_record(gate: RevocationGate) -> None:
     link = connect(gate, MEMBER)
     gate.unregister_connection(link)
-    gate.adopt(RECORD)
+    gate.apply_revocation_record(RECORD)
     assert link.sent == []
 
 
@@ -95,7 +95,7 @@ def test_a_restored_record_decides_admission(
 
 def test_a_peer_that_is_revoked_during_its_handshake_is_refused(gate: RevocationGate) -> None:
     assert gate.refusal_reason(REVOKED, OLD.psk) is None
-    gate.adopt(RECORD)
+    gate.apply_revocation_record(RECORD)
     with pytest.raises(HandshakeRefused):
         connect(gate, REVOKED)
 
@@ -115,13 +115,13 @@ def test_gossip_of_a_member_is_dropped_until_it_confirms_the_record(gate: Revoca
     assert gate.accepts_message(link, Disconnect("stopping"))
     assert not gate.accepts_message(link, message_with(RECORD))
     assert gate.accepts_message(link, GOSSIP)
-    assert gate.refused == {"message from a peer without the new password": 1}
+    assert gate.rejection_counts == {"message from a peer without the new password": 1}
 
 
 def test_a_newer_record_is_adopted_once(gate: RevocationGate) -> None:
     link = connect(gate, MEMBER)
     adopted = []
-    gate.on_adopted.subscribe(lambda: adopted.append(gate.keyring.psks))
+    gate.on_record_applied.subscribe(lambda: adopted.append(gate.keyring.psks))
     for _ in range(2):
         gate.accepts_message(link, message_with(RECORD))
     assert adopted == [(NEW.psk,)]
@@ -137,16 +137,16 @@ def test_a_newer_record_is_adopted_once(gate: RevocationGate) -> None:
 )
 def test_an_invalid_record_is_counted_and_ignored(gate: RevocationGate, message: Unicast, reason: str) -> None:
     assert not gate.accepts_message(connect(gate, MEMBER), message)
-    assert (gate.refused, gate.keyring.record) == ({reason: 1}, None)
+    assert (gate.rejection_counts, gate.keyring.record) == ({reason: 1}, None)
 
 
 def test_concurrent_records_are_merged_under_a_new_password(gate: RevocationGate) -> None:
     link = connect(gate, MEMBER)
-    gate.adopt(RECORD)
+    gate.apply_revocation_record(RECORD)
     gate.accepts_message(link, message_with(CONCURRENT_RECORD))
     assert gate.has_pending_concurrent_record()
     gate.merge_concurrent_record(MERGED)
     gate.merge_concurrent_record(secret("x"))  # no record is waiting
     assert not gate.has_pending_concurrent_record()
-    assert gate.keyring.revoked == {REVOKED.identity.name, UNLISTED.identity.name}
+    assert gate.keyring.revoked_peers == {REVOKED.identity.name, UNLISTED.identity.name}
     assert link.passwords == [NEW.password, MERGED.password]

@@ -20,9 +20,9 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments
 from weave.features.services import balancer, local_backends, tables
-from weave.features.services.controller import Services
+from weave.features.services.controller import ServiceController
 from weave.features.services.gossip import BACKENDS, Backend
-from weave.features.services.namespaces import Client
+from weave.features.services.namespaces import ServiceClient
 from weave.features.vip.feature import VipFeature
 from weave.hooks import Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
@@ -59,7 +59,7 @@ class Addresses:
 
 
 class Host:
-    """Runs `Services`, and records what it does to the containers."""
+    """Runs `ServiceController`, and records what it does to the containers."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.attachments: list[ContainerAttachment] = []
@@ -89,7 +89,7 @@ class Host:
         exposure: Any = SimpleNamespace(on_addresses=Hook(), is_gateway=False, is_exposed=False)
         store = MemoryStore()
         synced = InitialGossipSync(ME, expects_peers=False)
-        self.services = Services(
+        self.services = ServiceController(
             settings,
             mesh=mesh,
             me=ME,
@@ -153,7 +153,7 @@ class Host:
         )
         monkeypatch.setattr(tables, "run_in_client_namespaces", self._in_each)
         monkeypatch.setattr(tables, "namespace", nullcontext)
-        monkeypatch.setattr(tables, "load_table", self._load_table)
+        monkeypatch.setattr(tables, "load_services_table", self._load_table)
         monkeypatch.setattr(tables, "_delete_table", self._delete_table)
         monkeypatch.setattr(tables, "_adopt_table", lambda *_: tables._ContainerTable())
         monkeypatch.setattr(tables, "_is_intact", lambda _table, netlink: netlink.container not in self.flushed)
@@ -163,8 +163,8 @@ class Host:
         return "connection refused" if attachment.container in self.unhealthy else ""
 
     async def _in_each(
-        self, clients: Iterable[Client], job: Callable[[Client, Any], Any]
-    ) -> dict[Client, Any | WeaveError]:
+        self, clients: Iterable[ServiceClient], job: Callable[[ServiceClient, Any], Any]
+    ) -> dict[ServiceClient, Any | WeaveError]:
         await trio.lowlevel.checkpoint()
         return {
             client: job(client, SimpleNamespace(container=client.container, transact=lambda *_: None))

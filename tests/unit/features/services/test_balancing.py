@@ -59,7 +59,7 @@ def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_
     assert pool == Pool(
         (BackendAddress(WEB1, 8080),),
         standby_backends=frozenset({BackendAddress(WEB2, 8080)}),
-        draining=frozenset({BackendAddress(SICK, 8080), BackendAddress(NEW, 8080)}),
+        draining_backends=frozenset({BackendAddress(SICK, 8080), BackendAddress(NEW, 8080)}),
     )
 
 

@@ -47,7 +47,7 @@ async def test_a_failed_health_check_removes_the_backend_without_a_reload(
     loads = host.loads
     host.unhealthy.add("web")
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
-    assert {target.address for target in host.snapshots[-1].pools[HTTP].draining} == {parse_address(LOCAL)}
+    assert {target.address for target in host.snapshots[-1].pools[HTTP].draining_backends} == {parse_address(LOCAL)}
     host.unhealthy.clear()
     assert (await host.backends_in("client"), host.loads) == ({HTTP: {LOCAL, REMOTE}}, loads)
 

@@ -79,7 +79,7 @@ def test_each_address_of_a_service_is_probed_on_the_ports_of_the_service() -> No
         "192.0.2.50",
         True,
     )
-    assert [*inside.ports] == [("tcp", 80), ("udp", 7000)]
+    assert [*inside.target_ports] == [("tcp", 80), ("udp", 7000)]
     assert inside.backends == (ip_address("10.32.0.2"),)
     assert [inside.target_port(*port) for port in (("tcp", 80), ("udp", 7005), ("udp", 80))] == [9999, 7005, None]
 

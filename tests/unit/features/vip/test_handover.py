@@ -54,7 +54,7 @@ class Host:
     async def _run(self, function: Callable[..., Any], argument: Collection[Any], *rest: Any) -> Any:
         await trio.lowlevel.checkpoint()
         if function is conntrack.export_entries:
-            return [entry for entry in self.entries.values() if entry.address in argument]
+            return [entry for entry in self.entries.values() if entry.original_destination in argument]
         if function is conntrack.filter_locally_masqueraded:
             return [entry for entry in argument if entry.source == HOST]
         if function is conntrack.refresh_established_timeouts:

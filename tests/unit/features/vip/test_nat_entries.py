@@ -51,7 +51,11 @@ def test_the_vip_is_the_destination_before_dnat_or_the_source_after_snat() -> No
 
 def test_entries_survive_the_wire() -> None:
     client, vip, backend = map(ip_address, ("fd00::90", "fd00::50", "fd00:32::2"))
-    entries = [TCP, EGRESS, TCP._replace(client_address=client, address=vip, server_address=backend, source=client)]
+    entries = [
+        TCP,
+        EGRESS,
+        TCP._replace(client_address=client, original_destination=vip, server_address=backend, source=client),
+    ]
     assert decode_entries(encode_entries(entries)) == entries
 
 
@@ -100,7 +104,7 @@ def test_the_entries_of_a_connection_include_those_of_its_bridged_frames() -> No
 
 
 def test_an_entry_without_nat_is_a_duplicate_only_beside_a_zoned_entry() -> None:
-    request = TCP._replace(address=BACKEND, port=8080)
+    request = TCP._replace(original_destination=BACKEND, port=8080)
     reply = NatEntry(IPPROTO_TCP, BACKEND, 8080, CLIENT, 40000, CLIENT, 40000, BACKEND, 8080, False)
     entries = [request, reply, reply._replace(source=VIP)]
     assert find_unzoned_duplicates(entries) == []

@@ -164,7 +164,7 @@ async def test_names_are_registered_as_soon_as_the_router_is_ready(scene, monkey
     """Not only at the next comparison."""
     monkeypatch.setattr(limits, "NAMES_RESYNC_S", 1000.0)
     add_pod_of_shop(scene)
-    scene.control.ready = False
+    scene.control.is_ready = False
     checks, is_ready = [], RouterClient.is_ready
 
     async def counted(router):
@@ -176,7 +176,7 @@ async def test_names_are_registered_as_soon_as_the_router_is_ready(scene, monkey
     async with scene.playing():
         await until(lambda: len(checks) > 9)
         assert not scene.control.names
-        scene.control.ready = True
+        scene.control.is_ready = True
         await until(lambda: scene.control.names)
 
 

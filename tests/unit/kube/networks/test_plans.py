@@ -107,8 +107,8 @@ def test_json_passes_requested_values_to_the_plugins():
 
 def test_a_definition_may_have_a_list_of_plugins_or_a_file():
     [storage, filed] = interfaces("storage,filed")
-    assert [plugin["type"] for plugin in storage.chain.plugins] == ["macvlan", "tuning"]
-    assert (storage.chain.name, filed.chain.plugins[0]["type"]) == ("san", "ptp")
+    assert [plugin["type"] for plugin in storage.plugin_chain.plugins] == ["macvlan", "tuning"]
+    assert (storage.plugin_chain.name, filed.plugin_chain.plugins[0]["type"]) == ("san", "ptp")
 
 
 def test_networks_of_other_namespaces_must_be_shared():

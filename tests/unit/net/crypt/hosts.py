@@ -21,7 +21,7 @@ from weave.net.crypt.effects import (
     SendProbe,
 )
 from weave.net.crypt.key_effects import LocalIdentity
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.keys import inner_address, wireguard_keys
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.wireguard.plan import DesiredWireGuardPeer
@@ -47,7 +47,7 @@ class Node:
 
     core: EncryptedTunnelCore
     associations: dict[tuple[object, int], SecurityAssociation] = field(default_factory=dict)
-    esp_in_use: dict[AddressPair, int] = field(default_factory=dict)
+    esp_in_use: dict[UnderlayAddressPair, int] = field(default_factory=dict)
     wireguard: dict[bytes, DesiredWireGuardPeer] = field(default_factory=dict)
     largest: int = 1500
     seen: list[KernelTunnel | None] = field(default_factory=list)
@@ -108,7 +108,7 @@ class Hosts:
                 other,
                 STATIC[other].public,
                 self.claim(other),
-                AddressPair(ADDRESS[name], ADDRESS[other]),
+                UnderlayAddressPair(ADDRESS[name], ADDRESS[other]),
                 self.translated,
                 self.other(name) not in self.away,
             )
@@ -147,7 +147,7 @@ class Hosts:
             local = here.wireguard.get(self.claim(self.other(name)).wireguard_key)
             remote = there.wireguard.get(self.claim(name).wireguard_key)
             return local is not None and remote is not None and local.preshared_key == remote.preshared_key
-        spi = here.esp_in_use.get(AddressPair(ADDRESS[name], ADDRESS[self.other(name)]), 0)
+        spi = here.esp_in_use.get(UnderlayAddressPair(ADDRESS[name], ADDRESS[self.other(name)]), 0)
         key = ADDRESS[self.other(name)], spi
         return key in here.associations and here.associations[key] == there.associations.get(key)
 

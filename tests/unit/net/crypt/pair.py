@@ -20,7 +20,7 @@ from weave.net.crypt.key_effects import (
     SendKeyExchangeMessage,
 )
 from weave.net.crypt.key_exchange import KeyExchange
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.netlink.xfrm import SecurityAssociation
 from weave.noise.keys import KeyPair
 
@@ -34,8 +34,8 @@ def other(name: PeerName) -> PeerName:
     return HIGH if name == LOW else LOW
 
 
-def addresses_of(name: PeerName) -> AddressPair:
-    return AddressPair(ADDRESSES[name], ADDRESSES[other(name)])
+def addresses_of(name: PeerName) -> UnderlayAddressPair:
+    return UnderlayAddressPair(ADDRESSES[name], ADDRESSES[other(name)])
 
 
 @dataclass

@@ -11,7 +11,7 @@ from weave.net.crypt import key_messages as wire
 from weave.net.crypt import limits
 from weave.net.crypt.key_effects import LocalIdentity, SendKeyExchangeMessage
 from weave.net.crypt.key_exchange import KeyExchange
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 
 MINUTE_S = 60.0
 
@@ -213,7 +213,7 @@ def test_a_password_is_changed_without_an_outage() -> None:
 def test_nat_prevents_associations_and_is_reported() -> None:
     pair = Pair(1)
     pair.perform(LOW, pair.ends[LOW].set_underlay_ips(addresses_of(LOW), 0.0))
-    natted = AddressPair(addresses_of(HIGH).own, addresses_of(LOW).own + 7)
+    natted = UnderlayAddressPair(addresses_of(HIGH).own, addresses_of(LOW).own + 7)
     pair.perform(HIGH, pair.ends[HIGH].set_underlay_ips(natted, 0.0))
     pair.run(MINUTE_S)
     assert not pair.kernels[LOW].installed

@@ -20,7 +20,7 @@ from weave.net.crypt.candidates import (
     read_features,
     unsupported_reason,
 )
-from weave.net.crypt.key_messages import AddressPair, KeyExchangeParameters
+from weave.net.crypt.key_messages import KeyExchangeParameters, UnderlayAddressPair
 from weave.net.crypt.probe_messages import TunnelProbe
 from weave.wire import Plain, WireError, pack, unpack
 
@@ -127,7 +127,7 @@ def test_both_ends_come_to_the_same_candidates(
 
 # Messages
 
-TERMS = KeyExchangeParameters(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
+TERMS = KeyExchangeParameters(0x1234, UnderlayAddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ TERMS = KeyExchangeParameters(0x1234, AddressPair(ONE, TWO), 3, 9, b"e" * 8, "")
     [
         TERMS,
         KeyExchangeParameters(),
-        replace(TERMS, pair=AddressPair(SIX, SIX + 1)),
+        replace(TERMS, pair=UnderlayAddressPair(SIX, SIX + 1)),
         replace(TERMS, no_esp_reason="x" * 200),
     ],
 )
@@ -171,9 +171,9 @@ def test_a_message_cut_off_anywhere_is_refused_or_harmless() -> None:
 
 
 def test_address_pairs_fit_when_they_mirror_each_other() -> None:
-    assert AddressPair(ONE, TWO).matches_remote_view(AddressPair(TWO, ONE))
-    assert not AddressPair(ONE, TWO).matches_remote_view(AddressPair(TWO, SIX))
-    assert not AddressPair(ONE, TWO).matches_remote_view(None)
+    assert UnderlayAddressPair(ONE, TWO).matches_remote_view(UnderlayAddressPair(TWO, ONE))
+    assert not UnderlayAddressPair(ONE, TWO).matches_remote_view(UnderlayAddressPair(TWO, SIX))
+    assert not UnderlayAddressPair(ONE, TWO).matches_remote_view(None)
 
 
 PROBE = TunnelProbe(probe_messages.REQUEST, KernelTunnel.IPSEC, True, b"e" * 8, b"t" * 8)

@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from weave.net.crypt.key_messages import AddressPair
+from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.limits import HANDSHAKE_STALE_S
 from weave.net.ipsec import plan as ipsec
 from weave.net.ipsec.plan import desired_policies, orphaned_associations, plan_policies
@@ -23,7 +23,7 @@ DEVICE = WireGuardDevice("weave-wg", PRIVATE, 6785, (PEER,))
 WANTED = DesiredWireGuardDevice(PRIVATE, 6785, (SPEC,))
 
 ONE, TWO, THREE = (ip_address(f"192.0.2.{number}") for number in (1, 2, 3))
-PAIR = AddressPair(ONE, TWO)
+PAIR = UnderlayAddressPair(ONE, TWO)
 
 
 def test_up_to_date_device_needs_no_change() -> None:
@@ -112,5 +112,5 @@ def test_unused_associations_are_orphans() -> None:
     there = [state, back, foreign]
     assert orphaned_associations(there, {(TWO, 77)}, ()) == [(ONE, 78)]
     assert orphaned_associations(there, (), {PAIR}) == []
-    assert orphaned_associations(there, (), {AddressPair(ONE, THREE)}) == [(ONE, 78), (TWO, 77)]
+    assert orphaned_associations(there, (), {UnderlayAddressPair(ONE, THREE)}) == [(ONE, 78), (TWO, 77)]
     assert ipsec.missing_associations(there, {(TWO, 77), (TWO, 80)}) == {(TWO, 80)}

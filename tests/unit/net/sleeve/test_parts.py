@@ -27,7 +27,7 @@ from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.peer import ReorderBuffer
 from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
-from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, TokenBucket, Verdict, decrypt_cookie
+from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, TokenBucket, decrypt_cookie
 from weave.net.sleeve.protocol.keys import compute_auth_tag, sleeve_psk, tag_key
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
@@ -196,20 +196,20 @@ def test_units_are_delivered_in_order() -> None:
     reorder_buffer = ReorderBuffer()
     reorder_buffer.add(3, b"3", 0.0, 0.0)
     reorder_buffer.add(2, b"2", 0.0, 0.0)
-    assert reorder_buffer.release(1, 0.001) == []
+    assert reorder_buffer.pop_deliverable_batches(1, 0.001) == []
     reorder_buffer.add(1, b"1", 0.002, 0.0)
-    assert reorder_buffer.release(None, 0.002) == [b"1", b"2", b"3"]
+    assert reorder_buffer.pop_deliverable_batches(None, 0.002) == [b"1", b"2", b"3"]
     assert not reorder_buffer.waiting
 
 
 def test_no_unit_waits_for_ever_nor_do_too_many() -> None:
     reorder_buffer = ReorderBuffer()
     reorder_buffer.add(3, b"3", 0.0, 10.0)
-    assert reorder_buffer.release(1, limits.HOLD_MAX_S) == [b"3"]
+    assert reorder_buffer.pop_deliverable_batches(1, limits.HOLD_MAX_S) == [b"3"]
     assert reorder_buffer.skipped_through == 3
     for counter in range(5, 200):
         reorder_buffer.add(counter, bytes(60_000), 1.0, 10.0)
-        if reorder_buffer.release(4, 1.0):
+        if reorder_buffer.pop_deliverable_batches(4, 1.0):
             break
     assert counter < 5 + limits.HOLD_BYTES // 60_000 + 2
 
@@ -289,7 +289,7 @@ def test_unknown_control_type_is_skipped() -> None:
 MESSAGES: list[Message] = [
     Keys(b"s" * 32, (b"k" * 32, b"l" * 32)),
     PeerListChunk((PeerConfig("h2", KEY, (HERE, THERE)),), is_last_chunk=True),
-    MacUpdate(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), replaces_all=False),
+    MacUpdate(((b"\2\0\0\0\0\1", "h2"), (b"\2\0\0\0\0\2", "")), is_full_sync=False),
     Quit(),
     ProcessInfo(1, 99),
     SleeveStatus(
@@ -325,12 +325,12 @@ def test_long_lists_are_cut_into_messages() -> None:
     assert [peer for part in parts if isinstance(part, PeerListChunk) for peer in part.peers] == configs
     assert build_peer_list_messages([]) == [PeerListChunk((), is_last_chunk=True)]
     macs = {number.to_bytes(6): "h2" for number in range(9000)}
-    assert [part.replaces_all for part in macs_messages(macs, replaces_all=True) if isinstance(part, MacUpdate)] == [
+    assert [part.is_full_sync for part in macs_messages(macs, is_full_sync=True) if isinstance(part, MacUpdate)] == [
         True,
         False,
         False,
     ]
-    assert macs_messages({}, replaces_all=False) == []
+    assert macs_messages({}, is_full_sync=False) == []
 
 
 def test_repr_hides_the_keys() -> None:
@@ -407,16 +407,16 @@ def test_a_cookie_is_good_for_its_address_alone_and_not_for_ever() -> None:
     rng = random.Random(1)
     door = HandshakeLimiter(rng.randbytes)
     now = 100.0
-    while door.evaluate_initiation(b"x", rng.randbytes(16), bytes(16), HERE, now) is Verdict.SERVE:
+    while door.evaluate_initiation(b"x", rng.randbytes(16), bytes(16), HERE, now) is HandshakeVerdict.SERVE:
         pass
     key, first = tag_key(PSK, KEY), rng.randbytes(16)
     cookie = decrypt_cookie(door.cookie_reply(key, first, 7, HERE, now), key, first)
     assert cookie is not None
     second = compute_auth_tag(cookie, b"signed")
-    assert door.evaluate_initiation(b"signed", rng.randbytes(16), second, THERE, now) is Verdict.COOKIE
-    assert door.evaluate_initiation(b"signed", rng.randbytes(16), second, HERE, now) is Verdict.SERVE
-    assert door.evaluate_initiation(b"signed", first, second, HERE, now) is Verdict.SERVE
-    assert door.evaluate_initiation(b"signed", first, second, HERE, now) is Verdict.REFUSE, "once each"
+    assert door.evaluate_initiation(b"signed", rng.randbytes(16), second, THERE, now) is HandshakeVerdict.COOKIE
+    assert door.evaluate_initiation(b"signed", rng.randbytes(16), second, HERE, now) is HandshakeVerdict.SERVE
+    assert door.evaluate_initiation(b"signed", first, second, HERE, now) is HandshakeVerdict.SERVE
+    assert door.evaluate_initiation(b"signed", first, second, HERE, now) is HandshakeVerdict.REFUSE, "once each"
 
 
 def test_a_forged_cookie_is_none() -> None:

@@ -75,7 +75,7 @@ def is_source_configured(source: SpoofedSource, container: ContainerFacts) -> bo
     """Return whether a spoofed source is configured on the container's interface. `container_findings` reports that."""
     inside = container.interface_state
     is_own = source.mac == inside.mac or any(address.ip == source.address for address in inside.addresses)
-    return is_own and source.port == container.host_veth_name_and_mtu[0]
+    return is_own and source.bridge_port == container.host_veth_name_and_mtu[0]
 
 
 def spoofing_findings(
@@ -83,7 +83,7 @@ def spoofing_findings(
 ) -> Iterator[Finding]:
     """Yield a finding for each spoofed source. `display_names` maps each bridge port to its container's name."""
     for source in sources:
-        display_name = display_names.get(source.port, "a container")
+        display_name = display_names.get(source.bridge_port, "a container")
         if source.mac:
             yield codes.SPOOFED_MAC.finding(host, container=display_name, mac=source.mac)
             continue

@@ -201,12 +201,12 @@ def _underlay_mtu_findings(status: RouterStatus, facts: HostFacts) -> Iterator[F
         needed = status.bridge.mtu + VXLAN_BYTES[4 if remote is None else remote.version]
         if (
             device in reported
-            or not 0 < facts.mtus.get(device, 0) < needed
+            or not 0 < facts.mtu_by_device.get(device, 0) < needed
             or not (LinkCode.VXLAN_FAILED in link.condition_codes or link.mode in PLAIN)
         ):
             continue
         reported.add(device)
-        yield codes.UNDERLAY_MTU_TOO_SMALL.finding(device=device, mtu=facts.mtus[device], needed=needed)
+        yield codes.UNDERLAY_MTU_TOO_SMALL.finding(device=device, mtu=facts.mtu_by_device[device], needed=needed)
 
 
 def peer_underlay_ips(status: RouterStatus) -> dict[IPAddress, str]:
@@ -297,7 +297,7 @@ def bridge_port_findings(port: BridgePort, container: str) -> Iterator[Finding]:
 
 def process_and_disk_findings(facts: HostFacts) -> Iterator[Finding]:
     """Yield the findings about weave's processes: state, file descriptors, disk and CPU."""
-    for name, process in (("router", facts.router), ("sleeve", facts.sleeve)):
+    for name, process in (("router", facts.router_process), ("sleeve", facts.sleeve_process)):
         if process is not None:
             yield from _process_findings(name, process)
     if facts.disk is not None and facts.disk.is_read_only:

@@ -53,7 +53,7 @@ def unresponsive_router_finding(
             return codes.ROUTER_NOT_RUNNING.finding(host, socket=socket, command=start)
         return codes.ROUTER_EXITED.finding(host, reason=reason, command=start, log=log)
     if process.state in ("T", "t"):
-        return replace(next(process_and_disk_findings(HostFacts(router=process))), host=host)
+        return replace(next(process_and_disk_findings(HostFacts(router_process=process))), host=host)
     seen = (
         f"in {use.elapsed_s:.0f} s, the process ran for {use.on_cpu_s:.1f} s "
         f"and waited for a CPU for {use.runnable_s:.1f} s"

@@ -94,14 +94,14 @@ def explain_lan_probes(packets: ProbeResult, address: IPAddress, owner: str, *, 
 
     If `address` is a VIP, `owner` is the host that owns the VIP.
     """
-    (local, *remote), flow = packets.hops, packets.flow
+    (local, *remote), flow = packets.hops, packets.protocol_and_port
     if any(hop.probe_count for hop in remote) or packets.verdict.severity == WARNING:
         return None
     if owner and not local.probe_count:
         return codes.VIP_NO_ARP_REPLY.finding(flow=flow, host=local.host, address=address, owner=owner)
     if owner and remote and packets.verdict.severity == "ok":
         return codes.VIP_ANSWERED_BY_OTHER.finding(flow=flow, address=address, owner=owner, host=local.host)
-    if is_overlay and not packets.answered:
+    if is_overlay and not packets.answered_count:
         return codes.NOT_AN_EXTERNAL_IP.finding(flow=flow, address=address)
     return None
 

@@ -167,7 +167,7 @@ def _route_with_on_link_device(netlink: Netlink, host: IPAddress, links: Iterabl
     """Return the route to a host, with `on_link_device`. If several interfaces qualify, prefer that of the route."""
     route = query_route(netlink, host)
     on_link = {
-        local.index
+        local.ifindex
         for local in inspection.addresses(netlink)
         if host in local.interface.network and host != local.interface.ip
     }
@@ -195,7 +195,7 @@ def query_route(
         return RouteLookup(error=os.strerror(exc.code) if exc.code else str(exc), errno=exc.code or 0)
     if route is None:
         return RouteLookup(error="the kernel returned no route")
-    return RouteLookup(device_name(netlink, route.device), route.gateway, route.table, source=route.source)
+    return RouteLookup(device_name(netlink, route.ifindex), route.gateway, route.table, source=route.source)
 
 
 def device_name(netlink: Netlink, index: int) -> str:
@@ -231,12 +231,12 @@ def read_interface_state(interface: str, *, reads_sockets: bool = False) -> Inte
         usable = [assigned for assigned in inspection.addresses(netlink) if not assigned.interface.ip.is_link_local]
     if (link := next((link for link in links if link.name == interface), None)) is None:
         return None
-    local = {assigned.interface for assigned in usable if assigned.index == link.index}
+    local = {assigned.interface for assigned in usable if assigned.ifindex == link.index}
     attached = {link.index for link in links if link.kind == "veth"}  # other attachments, with their own addresses
     on_link = {
         assigned.interface
         for assigned in usable
-        if assigned.index not in attached and any(assigned.interface.ip in address.network for address in local)
+        if assigned.ifindex not in attached and any(assigned.interface.ip in address.network for address in local)
     }
     stuck = tuple(listener for listener in read_listeners() if listener.has_stopped_reading) if reads_sockets else ()
     temporary, disabled = (

@@ -40,7 +40,7 @@ class ProbeOutcome:
     rtt_s: float = 0.0
     mss: int = 0
     """The maximum segment size of an established TCP connection."""
-    connection: FiveTuple | None = None
+    five_tuple: FiveTuple | None = None
     """The addresses and ports of a TCP or UDP probe."""
 
 
@@ -83,10 +83,10 @@ class Probe:
             outcome,
             trio.current_time() - started,
             self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0,
-            self.connection(),
+            self.five_tuple(),
         )
 
-    def connection(self) -> FiveTuple | None:
+    def five_tuple(self) -> FiveTuple | None:
         """Return the addresses and ports of a TCP or UDP probe that has been sent."""
         if self._source is None or self.socket.type == socket.SOCK_RAW:
             return None

@@ -40,7 +40,7 @@ def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
         addresses = inspection.addresses(netlink)
         links = inspection.links(netlink)
     on_link = {
-        local.index
+        local.ifindex
         for local in addresses
         if local.interface.version == 4 and any(host in local.interface.network for host in hosts)
     }
@@ -67,14 +67,14 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
         addresses = inspection.addresses(netlink)
         links = {link.index: link for link in inspection.links(netlink)}
     for local in addresses:
-        if local.interface.version != 4 or local.index not in links:
+        if local.interface.version != 4 or local.ifindex not in links:
             continue
         on_link = {
             name: address
             for name, address in hosts.items()
             if isinstance(address, IPv4Address) and address in local.interface.network and address != local.interface.ip
         }
-        link = links[local.index]
+        link = links[local.ifindex]
         if on_link and link.has_carrier and not link.is_loopback:
             targets = {*on_link.values(), local.interface.ip, unused}
             replies = _send_arp(link.name, mac_bytes(link.mac), local.interface.ip, targets)

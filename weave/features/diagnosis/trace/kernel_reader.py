@@ -192,7 +192,9 @@ class KernelReader:
         """Return a trace step for each recent repair of datapath drift on this host."""
         now = trio.current_time()
         return [
-            codes.REPAIRED.finding(component=repair.subject, seconds=now - repair.repaired_at, text=repair.text)
+            codes.REPAIRED.finding(
+                component=repair.changed_component, seconds=now - repair.repaired_at, text=repair.text
+            )
             for repair in self._datapath.repairs.recent(now)
         ]
 

@@ -49,7 +49,7 @@ class TraceRequest:
     source: IPAddress
     destination: IPAddress
     flow: Flow = ANY_FLOW
-    args: tuple[str, str] = ("", "")
+    endpoint_args: tuple[str, str] = ("", "")
     """The source and destination as the user specified them, for use in the messages of the response."""
 
 
@@ -68,7 +68,7 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
         "h": flow.has_passed_probes,
         "k": flow.forwarded_container_ip.packed if flow.forwarded_container_ip else None,
         "e": frontend and [frontend[0].packed, frontend[1]],
-        "w": [arg[:MAX_TEXT] for arg in request.args],
+        "w": [arg[:MAX_TEXT] for arg in request.endpoint_args],
     }
 
 
@@ -131,9 +131,9 @@ def encode_probe_results(packets: Sequence[ProbeResult]) -> Mapping[str, Plain]:
     return {
         "v": [
             [
-                probes.flow,
-                probes.sent,
-                probes.answered,
+                probes.protocol_and_port,
+                probes.sent_count,
+                probes.answered_count,
                 None if probes.rtt_ms is None else int(probes.rtt_ms * 1000),
                 [[hop.host, *encode_hop_counters(hop)] for hop in probes.hops[:MAX_HOPS]],
                 _encode_step(probes.verdict),

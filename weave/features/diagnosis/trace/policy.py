@@ -119,7 +119,7 @@ class NpcClient:
 
     async def _query(self, arg: str, **query: str) -> Mapping[str, object] | None:
         """Return weave-npc's response to a query; None if weave-npc does not respond."""
-        request = partial(self._client.value, "GET", "policy", arg, query=query, timeout_s=TIMEOUT_S)
+        request = partial(self._client.request_json, "GET", "policy", arg, query=query, timeout_s=TIMEOUT_S)
         with suppress(WeaveError):
             response = await trio.to_thread.run_sync(request)
             return response if isinstance(response, dict) else None

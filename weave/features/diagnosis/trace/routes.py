@@ -151,6 +151,6 @@ def unassigned_address_step(path: TracePath) -> Finding:
         f", which is in the range that {entry.owner_name} allocates from"
         for ipam in status.allocators
         for entry in ipam.ring
-        if 0 <= int(address) - int(ip_interface(entry.first_ip).ip) < entry.size
+        if 0 <= int(address) - int(ip_interface(entry.first_ip).ip) < entry.address_count
     )
     return codes.ADDRESS_UNKNOWN.finding(address=address, owner=next(owners, ""))

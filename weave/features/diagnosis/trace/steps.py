@@ -58,7 +58,7 @@ def trace_steps(path: TracePath) -> Iterator[Finding]:
 def _loss_cause_steps(path: TracePath) -> Iterator[Finding]:
     """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
     kernel, host = path.kernel, path.status.nickname
-    yield from process_and_disk_findings(HostFacts(sleeve=kernel.sleeve))
+    yield from process_and_disk_findings(HostFacts(sleeve_process=kernel.sleeve))
     yield from map(path.with_nsenter_command, loss_cause_findings(path.src.display_name, kernel.container_loss_causes))
     yield from loss_cause_findings(host, kernel.loss_causes)
 

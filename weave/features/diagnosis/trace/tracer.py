@@ -120,8 +120,8 @@ class Tracer:
         if not (decoded.flow.has_passed_probes and endpoint_at(self._status(), decoded.source).is_local):
             self._status.invalidate()  # a stale report must not become a finding
         status = self._status()
-        src = endpoint_at(status, decoded.source, decoded.args[0])
-        dst = endpoint_at(status, decoded.destination, decoded.args[1])
+        src = endpoint_at(status, decoded.source, decoded.endpoint_args[0])
+        dst = endpoint_at(status, decoded.destination, decoded.endpoint_args[1])
         if not src.is_local:
             where = f", but on {src.record.nickname}" if src.record is not None else ""
             return encode_steps([codes.ENDPOINT_MOVED.finding(address=src.address, where=where)])

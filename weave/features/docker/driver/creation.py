@@ -163,7 +163,7 @@ class NetworkProvisioner:
             NetworkEntry(
                 self._cluster_wide_name(network),
                 self._subnets.filter_dedicated_subnets(network.subnets),
-                services=tuple(sorted(service for service in services if service is not None)),
+                compose_service_digests=tuple(sorted(service for service in services if service is not None)),
             ),
         )
 

@@ -274,7 +274,7 @@ class DockerDriver:
             netns=sandbox.netns,
             interface=name,
             mac=created.mac,
-            requests=tuple(map(SpecificAddress, created.addresses)),
+            address_requests=tuple(map(SpecificAddress, created.addresses)),
             fqdns=() if joining is None else self._networks.dns_views.names_to_fqdns([joining.name]),
             labels={LABELS_UNKNOWN: "true"} if joining is None else policy_labels(joining.labels),
             network=NETWORK + endpoint,

@@ -115,7 +115,9 @@ class SandboxTracker:
 
     async def hide_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
         """Temporarily remove routes that overlap a new interface's subnets, so that Docker accepts the interface."""
-        subnets = [request.interface.network for request in spec.requests if isinstance(request, SpecificAddress)]
+        subnets = [
+            request.interface.network for request in spec.address_requests if isinstance(request, SpecificAddress)
+        ]
         async with sandbox.routing_lock:
             sandbox.attach_specs[endpoint] = spec
             await _run_in_netns(sandbox.netns, partial(stash_overlapping_routes, subnets))
@@ -145,7 +147,7 @@ class SandboxTracker:
             attached = await self._containers.attach(spec)
             for last in self._addresses.restorable_addresses(sandbox.name, attached.addresses):
                 with suppress(Conflict):  # another host has assigned the address
-                    await self._containers.attach(replace(spec, requests=(SpecificAddress(last),)))
+                    await self._containers.attach(replace(spec, address_requests=(SpecificAddress(last),)))
             await self._addresses.store_addresses(
                 sandbox.name,
                 [

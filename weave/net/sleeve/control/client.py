@@ -105,7 +105,7 @@ class SleeveClient:
         fresh = {mac: name for mac, name in macs.items() if self._macs.get(mac) != name}
         if dropped or fresh:
             self._macs = dict(macs)
-            self._send(macs_messages({**dropped, **fresh}, replaces_all=False))
+            self._send(macs_messages({**dropped, **fresh}, is_full_sync=False))
         if desired:
             self._has_peers.set()
 
@@ -175,7 +175,7 @@ class SleeveClient:
             self.failure = None
             self._outbox = [
                 self._config.keys,
-                *macs_messages(self._macs, replaces_all=True),
+                *macs_messages(self._macs, is_full_sync=True),
                 *build_peer_list_messages(self._peers),
             ]
             self._connected = True

@@ -63,11 +63,11 @@ class PeerListChunk:
 class MacUpdate:
     """An update of the MAC-to-peer table.
 
-    An empty peer name deletes an entry; `replaces_all` clears the table first.
+    An empty peer name deletes an entry; `is_full_sync` clears the table first.
     """
 
     macs: tuple[tuple[bytes, str], ...]
-    replaces_all: bool
+    is_full_sync: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,13 +128,13 @@ def build_peer_list_messages(configs: Sequence[PeerConfig]) -> list[Message]:
     return [PeerListChunk(part, is_last_chunk=number == len(parts) - 1) for number, part in enumerate(parts)]
 
 
-def macs_messages(macs: Mapping[bytes, str], *, replaces_all: bool) -> list[Message]:
+def macs_messages(macs: Mapping[bytes, str], *, is_full_sync: bool) -> list[Message]:
     """Return the messages that update the MAC-to-peer table."""
     items = sorted(macs.items())
     parts = [tuple(items[at : at + MACS_PER_MESSAGE]) for at in range(0, len(items), MACS_PER_MESSAGE)]
-    if not parts and replaces_all:
+    if not parts and is_full_sync:
         parts = [()]
-    return [MacUpdate(part, replaces_all=replaces_all and number == 0) for number, part in enumerate(parts)]
+    return [MacUpdate(part, is_full_sync=is_full_sync and number == 0) for number, part in enumerate(parts)]
 
 
 def decode(body: bytes) -> Message:
@@ -152,7 +152,7 @@ def decode(body: bytes) -> Message:
             return PeerListChunk(tuple(map(_decode_peer, rows)), is_last_chunk=values.get("all") is True)
         case "macs":
             rows = expect_list(values.get("macs"), "MACs", max_len=MACS_PER_MESSAGE)
-            return MacUpdate(tuple(map(_decode_mac_and_peer, rows)), replaces_all=values.get("fresh") is True)
+            return MacUpdate(tuple(map(_decode_mac_and_peer, rows)), is_full_sync=values.get("fresh") is True)
         case "quit":
             return Quit()
         case "hello":

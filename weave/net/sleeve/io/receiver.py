@@ -291,7 +291,7 @@ class Receiver:
 
     def deliver_reordered(self, receive_state: ReceiveState, now: float) -> None:
         """Deliver the frame batches that are now in order from the reorder buffer."""
-        for batch in receive_state.reorder_buffer.release(
+        for batch in receive_state.reorder_buffer.pop_deliverable_batches(
             receive_state.recovery.oldest_missing_above(receive_state.reorder_buffer.skipped_through), now
         ):
             self.deliver(memoryview(batch))

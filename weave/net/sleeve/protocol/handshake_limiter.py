@@ -21,7 +21,7 @@ _NONCE_BYTES = 12
 _SECRET_BYTES = 32
 
 
-class Verdict(Enum):
+class HandshakeVerdict(Enum):
     """The rate limiter's verdict on a handshake initiation."""
 
     SERVE = "serve"
@@ -62,16 +62,16 @@ class HandshakeLimiter:
 
     def evaluate_initiation(
         self, signed: bytes, first_tag: bytes, second_tag: bytes, address: Address, now: float
-    ) -> Verdict:
+    ) -> HandshakeVerdict:
         """Decide whether to accept a handshake initiation, drop it, or reply with a cookie challenge."""
         if first_tag in self._seen:
-            return Verdict.REFUSE
+            return HandshakeVerdict.REFUSE
         if not self._unverified_bucket.take(now) and not self._has_valid_cookie(signed, second_tag, address, now):
-            return Verdict.COOKIE if self._cookie_reply_bucket.take(now) else Verdict.REFUSE
+            return HandshakeVerdict.COOKIE if self._cookie_reply_bucket.take(now) else HandshakeVerdict.REFUSE
         self._seen[first_tag] = None
         if len(self._seen) > limits.SEEN_INITIATIONS:
             self._seen.popitem(last=False)
-        return Verdict.SERVE
+        return HandshakeVerdict.SERVE
 
     def cookie_reply(self, key: bytes, first_tag: bytes, receiver: int, address: Address, now: float) -> bytes:
         """Return the encrypted cookie reply, a challenge that verifies an initiator's source address under load."""
