@@ -1,5 +1,6 @@
 """The commands of a lab, without namespaces: their environment and their errors."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -7,9 +8,12 @@ from click.testing import CliRunner
 
 from weave.cli.app import weave
 from weave.errors import EnvironmentFailure, LocalError
-from weave.lab.lab import Lab
-from weave.lab.programs import DEMO_PROGRAMS, require_programs
-from weave.lab.state import LabHost, LabProcess, LabState, lock_state
+from weave.lab import probes
+from weave.lab.lab import Lab, encryption_warning
+from weave.lab.names import MAX_HOSTS
+from weave.lab.page import proxy_web_ui
+from weave.lab.programs import DEMO_PROGRAMS, add_sbin_to_path, require_programs
+from weave.lab.state import LabHost, LabProcess, LabState, lock_state, start_time
 
 
 @pytest.fixture
@@ -92,3 +96,88 @@ def test_start_replaces_the_options_only_if_any_are_given(monkeypatch: pytest.Mo
     for words in ([], ["--mtu", "1400"]):
         CliRunner().invoke(weave, ["lab", "start", "h1", *words], catch_exceptions=False)
     assert started == [None, ("--mtu", "1400")]
+
+
+@pytest.mark.parametrize("count", [0, MAX_HOSTS + 1])
+def test_the_host_count_is_bounded(lab: Lab, count: int) -> None:
+    with pytest.raises(LocalError, match=f"from 1 to {MAX_HOSTS} hosts, not {count}"):
+        lab.up(count)
+
+
+def test_an_unprivileged_process_is_advised_to_use_sudo(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weave.lab.lab.is_privileged", lambda: False)
+    monkeypatch.setattr("weave.lab.lab.require_programs", lambda: None)
+    with pytest.raises(LocalError, match="use sudo"):
+        lab.up(3)
+
+
+def test_a_partition_is_stored_once_and_needs_two_hosts(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    partition_counts: list[int] = []
+    monkeypatch.setattr("weave.lab.kernel.set_partitions", lambda _, pairs: partition_counts.append(len(pairs)))
+    lab.cut("h1", "h2")
+    lab.cut("h2", "h1")
+    with pytest.raises(LocalError, match="cannot partition a host from itself"):
+        lab.cut("h1", "h1")
+    lab.heal()
+    assert partition_counts == [1, 1, 0]
+
+
+def test_a_running_router_is_not_started_again(lab: Lab) -> None:
+    with lock_state("lab") as state:
+        state.hosts["h1"].router = LabProcess(os.getpid(), start_time(os.getpid()) or 0)
+    with pytest.raises(LocalError, match=f"already running .pid {os.getpid()}"):
+        lab.start("h1")
+
+
+def test_down_removes_only_the_leftovers_of_its_lab(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weave.lab.kernel.NETNS_DIR", tmp_path / "netns")
+    monkeypatch.setattr("weave.lab.lab.ETC_NETNS", tmp_path / "etc")
+    for name in ("weavelab-lab-h1.web", "weavelab-lab-2-h1.web"):
+        (tmp_path / "etc" / name).mkdir(parents=True)
+    assert lab.down() == 0
+    assert [path.name for path in tmp_path.rglob("*")] == ["etc", "weavelab-lab-2-h1.web"]
+
+
+def test_an_invalid_status_report_is_refused(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weave.api.client.Client.request_json", lambda *_: [])
+    with pytest.raises(EnvironmentFailure, match="the router of h1 sent an invalid status report"):
+        lab.report("h1")
+
+
+def test_a_disabled_web_ui_is_not_forwarded(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lab, "report", lambda _: {"Router": {"MetricsAddress": ""}})
+    with pytest.raises(LocalError, match="h1 has its web UI disabled"):
+        proxy_web_ui(lab, "h1", pytest.fail)
+
+
+@pytest.mark.parametrize(
+    ("options", "has_tap", "warns"),
+    [
+        (["--password=secret"], False, True),
+        (["--password=secret"], True, False),
+        (["--password-file", "file", "--trusted-subnets=198.51.100.0/24"], False, False),
+        ([], False, False),
+    ],
+)
+def test_encryption_without_tap_devices_causes_a_warning(
+    options: list[str], has_tap: bool, warns: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weave.lab.lab.has_tap", lambda: has_tap)
+    assert bool(encryption_warning(options)) == warns
+
+
+def test_sbin_is_added_to_a_path_without_nft(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    add_sbin_to_path()
+    assert os.environ["PATH"] == f"{tmp_path}:/usr/sbin:/sbin"
+
+
+def test_a_failed_probe_quotes_its_last_output_line(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lab, "command", lambda *_: (["sh", "-c", "echo first; echo last; false"], {}))
+    with pytest.raises(EnvironmentFailure, match=r"^`ping db` in web: last$"):
+        probes.run(lab, "web", "ping", "db")
+
+
+def test_a_poll_that_times_out_reports_its_last_error() -> None:
+    with pytest.raises(EnvironmentFailure, match=r"^no DNS within 0 s \(.* has no section DNS\)$"):
+        probes.wait_for(lambda: probes.report_section({}, "DNS"), bool, "no DNS", 0)

@@ -1,12 +1,13 @@
 """Only one router runs in a network namespace."""
 
+import errno
 import os
 import socket
 
 import pytest
 import trio
 
-from weave.errors import LocalError
+from weave.errors import EnvironmentFailure, LocalError
 from weave.router import host_lock as locking
 from weave.router.host_lock import host_lock
 
@@ -40,5 +41,23 @@ async def test_a_process_that_is_not_a_router_cannot_block_the_start(monkeypatch
     monkeypatch.setattr(locking, "WAIT_S", 0.01)
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(NAME)
+        async with host_lock(NAME):
+            pass
+
+
+async def test_a_router_without_the_lock_reports_no_second_router() -> None:
+    component = locking.HostLock(None).component
+    async with trio.open_nursery() as nursery:
+        await nursery.start(component.tasks[0])
+    assert component.warnings() == []
+
+
+async def test_a_failure_to_bind_is_not_mistaken_for_another_router(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def deny(*_arguments: object) -> None:
+        raise OSError(errno.EACCES, "Permission denied")
+
+    with trio.socket.socket(socket.AF_UNIX) as sample:
+        monkeypatch.setattr(type(sample), "bind", deny)
+    with pytest.raises(EnvironmentFailure, match="cannot bind the socket @weave-router: Permission denied"):
         async with host_lock(NAME):
             pass

@@ -8,7 +8,16 @@ import pytest
 import trio
 
 from store import MemoryStore
-from weave.router.state import LocalPeerState, incarnation_row, load_local_peer_state, persist_peer_targets
+from store.changes import Put
+from weave.errors import LocalError
+from weave.router.state import (
+    SEED_KEY,
+    SELF_TABLE,
+    LocalPeerState,
+    incarnation_row,
+    load_local_peer_state,
+    persist_peer_targets,
+)
 
 PORT = 6783
 
@@ -94,3 +103,11 @@ async def test_only_evidence_at_the_first_start_counts(first: str) -> None:
     store = MemoryStore()
     await load_local_peer_state(store, evidence=first)
     assert (await load_local_peer_state(store, evidence="the router's own bridge")).lost_state_evidence == first
+
+
+async def test_a_damaged_identity_is_not_replaced() -> None:
+    store = MemoryStore()
+    await store.commit([Put(SELF_TABLE, SEED_KEY, b"short")])
+    with pytest.raises(LocalError, match="the identity in the state file is damaged"):
+        await load_local_peer_state(store)
+    assert await store.read(SELF_TABLE) == {SEED_KEY: b"short"}
