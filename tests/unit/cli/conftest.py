@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import router_in_thread
 from weave.cli.app import weave
+from weave.install import files
 
 Run = Callable[..., Result]
 SHUT = """
@@ -41,6 +42,15 @@ def socket_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def router(socket_path: Path) -> Iterator[FakeControl]:
     with router_in_thread(socket_path, FakeControl()) as control:
         yield control
+
+
+@pytest.fixture
+def systemctl_calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Simulate a host with systemd; return the `systemctl` commands, which are recorded instead of run."""
+    calls: list[str] = []
+    monkeypatch.setattr(files, "has_systemd", lambda _root: True)
+    monkeypatch.setattr(files, "_systemctl", lambda *arguments: calls.append(" ".join(arguments)))
+    return calls
 
 
 @pytest.fixture

@@ -1,5 +1,7 @@
-"""`weave cluster`: what `join` sends and writes, and the errors of a router without a cluster name."""
+"""`weave cluster`: what each subcommand sends, writes and prints."""
 
+import json
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,6 +11,8 @@ from click.testing import CliRunner, Result
 
 from tests.unit.api.fake import ME, FakeControl, report
 from tests.unit.cli.conftest import Run
+from tests.unit.cli.controller import controller
+from weave.cli import cluster
 from weave.cli.app import weave
 from weave.config.settings import parse_settings
 from weave.errors import LocalError
@@ -145,3 +149,95 @@ def test_a_new_site_asks_again_if_another_site_has_just_taken_its_range(monkeypa
     monkeypatch.setattr(joining, "fetch_settings", fetch)
     request, _ = clusters.redeem_invitation(clusters.join_request(["hub"], "east", None, None), TOKEN, lambda *_: None)
     assert str(request.cluster) == "east 10.49.0.0/16"
+
+
+@pytest.mark.parametrize("arguments", [(), ("west", "--undo"), ("--undo", "--network-range=10.32.0.0/11")])
+def test_name_needs_either_a_name_or_undo(socket_path: Path, run: Run, arguments: tuple[str, ...]) -> None:
+    done = run("cluster", "name", *arguments)
+    assert (done.exit_code, "specify either NAME or --undo" in done.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("argument", ["west", "--undo"])
+def test_name_lists_the_hosts_that_have_not_stored_the_change(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch, argument: str
+) -> None:
+    monkeypatch.setattr(cluster, "RESTART_POLL_S", 0)
+    done = run("cluster", "name", argument)
+    assert (done.exit_code, "these hosts have not stored the change: h2;" in done.stderr) == (0, True)
+
+
+def test_name_waits_until_the_router_has_restarted(
+    socket_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster, "RESTART_POLL_S", 0)
+    responses = [{"unconfirmed": []}, {"restart_pending": True}, {"restart_pending": False}]
+    with controller(socket_path, responses) as requests:
+        done = run("cluster", "name", "west")
+    assert (done.exit_code, done.stderr, requests) == (0, "", ["/clusters/name"] * 3)
+
+
+def test_name_fails_if_the_router_does_not_restart(
+    router: FakeControl, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster, "RESTART_TIMEOUT_S", 0)
+    done = run("cluster", "name", "west")
+    assert (done.exit_code, "stored, but this host's router has not restarted" in done.stderr) == (1, True)
+
+
+INVITATION = {"host": "192.0.2.1", "id": "5f2c9a01", "valid_s": 600, "token": TOKEN, "has_password": True}
+
+
+@pytest.mark.parametrize("has_password", [True, False])
+def test_invite_prints_the_join_command_and_warns_without_a_password(
+    socket_path: Path, run: Run, has_password: bool
+) -> None:
+    with controller(socket_path, [{**INVITATION, "has_password": has_password}]):
+        done = run("cluster", "invite")
+    assert "`weave cluster join 192.0.2.1 --name NAME`" in done.stdout
+    assert done.stdout.endswith(f"(ID 5f2c9a01) within 10 minutes: {TOKEN}\n")
+    assert ("this network has no password" in done.stderr) != has_password
+
+
+@pytest.mark.parametrize(
+    ("command", "path", "response"),
+    [
+        ("invite", "/clusters/invite", INVITATION),
+        ("ls", "/clusters", [{"Name": "west"}]),
+        ("services", "/imports", {"Services": []}),
+    ],
+)
+def test_json_output_is_the_response_of_the_router(
+    socket_path: Path, run: Run, command: str, path: str, response: object
+) -> None:
+    with controller(socket_path, [response]) as requests:
+        done = run("cluster", command, "--json")
+    assert (json.loads(done.stdout), requests) == (response, [path])
+
+
+def test_leave_warns_only_of_unreachable_clusters(socket_path: Path, run: Run) -> None:
+    with controller(socket_path, [{"unreachable": []}, {"unreachable": ["east", "north"]}]):
+        quiet, warned = run("cluster", "leave"), run("cluster", "leave")
+    assert (quiet.exit_code, quiet.output, warned.exit_code) == (0, "", 0)
+    assert "have not been notified of the removal yet: east, north;" in warned.stderr
+
+
+def test_join_warns_of_a_network_without_a_password_and_saves_no_file(
+    hellos: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(joining, "fetch_settings", lambda *_: replace(NETWORK, password=""))
+    done = join("--name=east", "--ipalloc-range=10.40.0.0/13", "--save-password", tmp_path / "secret")
+    assert (done.exit_code, "the network of 203.0.113.7 has no password" in done.stderr) == (0, True)
+    assert ("--password-file" in done.stdout, (tmp_path / "secret").exists()) == (False, False)
+
+
+def test_join_does_not_guess_the_range_of_a_stopped_router(hellos: list[object], tmp_path: Path) -> None:
+    state_file = files.state_file_path(tmp_path)
+    state_file.parent.mkdir(parents=True)
+    state_file.touch()
+    done = join("--name=east", "--root", tmp_path)
+    assert (done.exit_code, hellos, "the router is not running; start it" in done.stderr) == (1, [], True)
+
+
+def test_join_restarts_the_service(hellos: list[object], systemctl_calls: list[str], tmp_path: Path) -> None:
+    done = join("--name=east", "--ipalloc-range=10.40.0.0/13", "--root", tmp_path)
+    assert ("restarted the service weave" in done.stdout, systemctl_calls[-1]) == (True, "restart weave")

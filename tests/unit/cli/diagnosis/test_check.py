@@ -88,3 +88,16 @@ def test_a_hung_router_is_distinguished_from_a_working_router(tmp_path: Path) ->
         why = liveness.diagnose_router(liveness.Client(path), timeout_s=0.05)
     assert why is not None
     assert f"the router process {os.getpid()} does not respond" in why.text
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("check --watch --json", "--watch cannot be combined with JSON output"),
+        ("check --fix --watch", "--fix is interactive"),
+        ("ping c1 c2 tcp/80", "to probe a port, run `weave check FROM TO PORT`"),
+    ],
+)
+def test_conflicting_arguments_are_a_usage_error(socket_path: Path, run: Run, line: str, message: str) -> None:
+    result = run(*line.split())
+    assert (result.exit_code, message in result.stderr) == (2, True)

@@ -148,3 +148,59 @@ def test_uninstall_removes_what_install_wrote(tmp_path: Path, run: Run) -> None:
     run("install", "--root", str(tmp_path))
     assert run("uninstall", "--root", str(tmp_path)).exit_code == 0
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == []
+
+
+def test_a_host_without_an_options_file_is_told_to_install(tmp_path: Path, run: Run) -> None:
+    result = run("config", "get", "--root", str(tmp_path))
+    assert (result.exit_code, "does not exist; run `weave install`" in result.stderr) == (1, True)
+
+
+def test_removing_the_password_prints_warnings(configure: Callable) -> None:
+    warnings = configure("unset password-file").stderr
+    assert "all hosts must agree on --password-file" in warnings
+    assert "without a password, any machine" in warnings
+
+
+@pytest.mark.parametrize(
+    ("state", "message", "calls"),
+    [
+        ("inactive", "the service is not running; the change applies after", []),
+        ("failed", "restarted the service weave", ["restart weave"]),
+    ],
+)
+@pytest.mark.usefixtures("socket_path")
+def test_a_change_restarts_a_failed_service_but_not_a_stopped_service(
+    state: str,
+    message: str,
+    calls: list[str],
+    systemctl_calls: list[str],
+    tmp_path: Path,
+    configure: Callable,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(config, "HOST_ROOT", tmp_path)
+    monkeypatch.setattr(files, "systemd_service_state", lambda: state)
+    assert (message in configure("set mtu 1400").stdout, systemctl_calls) == (True, calls)
+
+
+@pytest.mark.usefixtures("socket_path")
+def test_a_host_without_systemd_gets_the_launch_command(
+    tmp_path: Path, configure: Callable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(config, "HOST_ROOT", tmp_path)
+    advice_line = configure("set mtu 1400").stdout.splitlines()[-1]
+    assert "run `weave stop`, then `weave launch " in advice_line
+    assert advice_line.endswith("--mtu=1400 h2`")
+
+
+@pytest.mark.parametrize(
+    ("state", "message", "calls"),
+    [("active", "restarted the service weave", ["restart weave"]), ("inactive", "was not started by the service", [])],
+)
+@pytest.mark.usefixtures("router")
+def test_restart_restarts_only_a_router_that_the_service_started(
+    state: str, message: str, calls: list[str], systemctl_calls: list[str], run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(config, "start_command", lambda _socket: SERVICE)
+    monkeypatch.setattr(files, "systemd_service_state", lambda: state)
+    assert (message in run("restart").output, systemctl_calls) == (True, calls)

@@ -215,3 +215,30 @@ def test_invalid_router_options_use_no_token_and_write_no_file(
 ) -> None:
     done = join(tmp_path, TOKEN, *arguments)
     assert (done.exit_code > 0, complaint in done.stderr, asked, list(tmp_path.iterdir())) == (True, True, [], [])
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("install --undo h2", "--undo cannot be combined"),
+        ("install --relay --join h1", "--relay cannot be combined with --join"),
+        ("join --no-dns", "specify the host on which you ran `weave invite`"),
+    ],
+)
+def test_a_usage_error_writes_no_file(line: str, message: str, run: Run, tmp_path: Path) -> None:
+    done = run(*line.split(), "--root", str(tmp_path))
+    assert (done.exit_code, message in done.stderr, list(tmp_path.iterdir())) == (2, True, [])
+
+
+def test_a_relay_is_started_at_once(systemctl_calls: list[str], run: Run, tmp_path: Path) -> None:
+    assert "started the service weave; allow TCP and UDP" in run("install", "--relay", "--root", str(tmp_path)).stdout
+    assert systemctl_calls[-2:] == ["enable weave", "restart weave"]
+
+
+def test_join_starts_the_service_and_warns_of_a_network_without_a_password(
+    systemctl_calls: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(joining, "fetch_settings", lambda *_: JoinSettings("", (), {}, INVITER))
+    done = join(tmp_path, TOKEN, "--join", "h1")
+    assert "the network of h1 has no password" in done.stderr
+    assert (done.exit_code, systemctl_calls[-2:]) == (0, ["enable weave", "restart weave"])

@@ -4,9 +4,11 @@ import json
 from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 
 from tests.unit.api.fake import ME, YOU, FakeControl, FakeRevocations
 from tests.unit.cli.conftest import Run
+from weave.cli.app import weave
 from weave.cli.host import revoke
 from weave.features.revocation.routes import _revoke
 
@@ -59,3 +61,23 @@ async def test_unreachable_clusters_are_listed_but_not_the_hosts_of_a_cluster_th
     reply = await _revoke(revocations, clusters, call)  # type: ignore[arg-type]
     assert (reply.text.count("offline or behind a revoked host"), "departed" in reply.text) == (1, False)
     assert ("The cluster east is unreachable" in reply.text, "north" in reply.text) == (True, False)
+
+
+def test_revoke_needs_a_peer_or_a_cluster(router: FakeControl, run: Run) -> None:
+    result = run("revoke", "--yes")
+    assert (result.exit_code, "specify at least one peer" in result.stderr, router.revocations.calls) == (2, True, [])
+
+
+def test_revoke_and_password_print_json(router: FakeControl, run: Run) -> None:
+    assert [host["Name"] for host in json.loads(run("revoke", "h2", "--yes", "--json").stdout)["Revoked"]] == [YOU]
+    assert json.loads(run("password", "--json").stdout) == {"password": "staple"}
+
+
+@pytest.mark.parametrize(("answer", "exit_code", "calls"), [("y\n", 0, [({YOU}, {ME})]), ("n\n", 1, [])])
+def test_revoke_asks_for_confirmation_on_a_terminal(
+    router: FakeControl, monkeypatch: pytest.MonkeyPatch, answer: str, exit_code: int, calls: list[object]
+) -> None:
+    monkeypatch.setattr(revoke, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    result = CliRunner().invoke(weave, ["revoke", "h2"], input=answer, catch_exceptions=False)
+    assert "Do you recognise every host" in result.stderr
+    assert (result.exit_code, router.revocations.calls) == (exit_code, calls)

@@ -4,10 +4,12 @@ import json
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import SHUT, Run
 from tests.unit.cli.controller import PODS, controller
+from weave.cli.app import weave
 from weave.cli.policy.destinations import (
     load_kubernetes_credentials,
     map_policies_to_files,
@@ -120,3 +122,42 @@ def test_a_policy_that_is_not_enforced_in_time_is_rolled_back(
     assert (done.exit_code, "weave-npc did not enforce the policies" in done.stderr) == (1, True)
     assert [*router.policy_changes.begun[0].manifests] == [str(directory / "shut.yaml")]
     assert router.policy_changes.last["State"] == "taken back"
+
+
+def test_a_file_without_a_policy_is_refused(run: Run, directory: Path, tmp_path: Path) -> None:
+    done = run("policy", "--npc-socket", str(tmp_path / "npc"), "apply", str(directory / "world.yaml"))
+    assert (done.exit_code, "there is no policy in" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("mode", "options", "message"),
+    [
+        ("kubernetes", ["--policy-dir", "."], "reads policies from Kubernetes; omit --policy-dir"),
+        ("kubernetes", [], "give your kubeconfig"),
+        ("containers", [], "does not report its policy directory"),
+    ],
+)
+def test_nothing_is_applied_without_a_destination(
+    router: FakeControl, tmp_path: Path, mode: str, options: list[str], message: str
+) -> None:
+    arguments = ["policy", "--npc-socket", str(tmp_path / "npc"), "apply", "-", *options]
+    with controller(tmp_path / "npc", [{"manifests": PODS}, {"mode": mode}]):
+        done = CliRunner().invoke(weave, arguments, input=SHUT, env={"KUBECONFIG": None, "HOME": str(tmp_path)})
+    assert (done.exit_code, message in done.stderr, router.policy_changes.begun) == (1, True, [])
+
+
+def test_an_empty_file_is_not_copied(directory: Path) -> None:
+    assert places(directory, "# no policy yet\n") == {}
+
+
+def test_two_files_with_the_same_name_are_refused(directory: Path) -> None:
+    data = {Path("a/new.yaml"): SHUT.encode(), Path("b/new.yaml"): OTHER.encode()}
+    changes = {path: parse_manifest_file(path, content, "default") for path, content in data.items()}
+    with pytest.raises(LocalError, match="several input files would overwrite"):
+        map_policies_to_files(directory, data, changes)
+
+
+def test_the_token_file_of_a_kubeconfig_is_read_for_the_router(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("from-file\n")
+    (tmp_path / "config").write_text(KUBECONFIG.replace("token: secret", f"tokenFile: {tmp_path}/token"))
+    assert load_kubernetes_credentials(tmp_path / "config", {})["token"] == "from-file"
