@@ -97,8 +97,7 @@ def configure(level: str, layout: str) -> None:
     formatter = JsonFormatter() if layout == "json" else TextFormatter()
     handler.setFormatter(JournalFormatter(formatter) if is_journal(sys.stderr) else formatter)
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
-    for chatty in ("httpx2", "httpcore2"):
-        logging.getLogger(chatty).setLevel(logging.WARNING)
+    logging.getLogger("httpcore2").setLevel(logging.WARNING)
 
 
 @dataclass(slots=True)

@@ -7,16 +7,17 @@ ignores proxy variables and follows no redirects, so the token goes only to the 
 
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import aclosing, asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass, field, replace
+from urllib.parse import urlencode, urlsplit
 
-import httpx2
+import httpcore2
 import trio
 
 from weave.errors import RemoteError
 from weave.kube import limits
 from weave.kube.config import ApiConfig
-from weave.kube.connection import Credentials, ReloadingTransport
+from weave.kube.connection import Credentials, ReloadingPool
 from weave.kube.failure import NOT_FOUND, TOO_LARGE, ApiFailure
 from weave.kube.reflector import ListRequest, WatchRequest
 from weave.kube.resource import ApiResource, as_mapping, as_text
@@ -26,8 +27,7 @@ MERGE_PATCH = "application/merge-patch+json"
 STRATEGIC_PATCH = "application/strategic-merge-patch+json"
 CLOSE_DEADLINE_S = 2.0
 Query = Mapping[str, str]
-_NO_READ_TIMEOUT = httpx2.Timeout(None, connect=limits.CONNECT_DEADLINE_S)
-"""Single requests have no read timeout, because the caller sets the deadline."""
+_HTTP_ERRORS = (httpcore2.NetworkError, httpcore2.ProtocolError, httpcore2.TimeoutException)
 
 
 @dataclass(slots=True)
@@ -60,28 +60,23 @@ class LineSplitter:
 @asynccontextmanager
 async def open_client(config: ApiConfig, user_agent: str) -> AsyncIterator["KubeClient"]:
     """Context manager that opens a client for one API server, and closes its connections on exit."""
-    http = httpx2.AsyncClient(
-        base_url=config.server,
-        headers={"User-Agent": user_agent, "Accept": JSON, "Accept-Encoding": "identity"},
-        transport=ReloadingTransport(config),
-        trust_env=False,
-    )
-    async with http:
-        yield KubeClient(http, Credentials(config), config.server_name)
+    async with aclosing(ReloadingPool(config)) as pool:
+        yield KubeClient(pool, config, user_agent)
 
 
 class KubeClient:
-    """Sends requests to one API server through an open HTTP client."""
+    """Sends requests to one API server through an open connection pool."""
 
-    def __init__(self, http: httpx2.AsyncClient, credentials: Credentials, server_name: str | None) -> None:
-        """Wrap an open HTTP client. Callers should use `open_client` rather than this constructor."""
-        self._http = http
-        self._credentials = credentials
-        self._server_name = server_name
+    def __init__(self, pool: ReloadingPool, config: ApiConfig, user_agent: str) -> None:
+        """Wrap an open connection pool. Callers should use `open_client` rather than this constructor."""
+        self._pool = pool
+        self._config = config
+        self._user_agent = user_agent
+        self._credentials = Credentials(config)
 
     def with_token(self, token: str) -> "KubeClient":
         """Return a client that shares these connections but authenticates with another token."""
-        return KubeClient(self._http, Credentials(ApiConfig("", None, token=token)), self._server_name)
+        return KubeClient(self._pool, replace(self._config, token_file=None, token=token), self._user_agent)
 
     # --- single objects ------------------------------------------------------------------------------------------
 
@@ -156,9 +151,8 @@ class KubeClient:
             "resourceVersion": request.resource_version,
             "timeoutSeconds": str(request.timeout_s),
         }
-        timeout = httpx2.Timeout(None, connect=limits.CONNECT_DEADLINE_S, read=request.deadline_s)
         async with (
-            self._stream("GET", resource.path(), query=query, timeout=timeout) as response,
+            self._stream("GET", resource.path(), query=query, read_timeout_s=request.deadline_s) as response,
             _stream_chunks(response) as pieces,
             aclosing(_split_lines(pieces, f"watching {resource.plural}")) as lines,
         ):
@@ -185,21 +179,33 @@ class KubeClient:
         query: Query | None = None,
         content: bytes | None = None,
         kind: str = JSON,
-        timeout: httpx2.Timeout = _NO_READ_TIMEOUT,
-    ) -> AsyncIterator[httpx2.Response]:
+        read_timeout_s: float | None = None,
+    ) -> AsyncIterator[httpcore2.Response]:
         """Send a request and yield the streaming response; raise `ApiFailure` if the request fails."""
-        headers = {**self._credentials.headers(), **({"Content-Type": kind} if content is not None else {})}
-        extensions = {"sni_hostname": self._server_name} if self._server_name else {}
+        url = f"{self._config.server}{path}?{urlencode(query)}" if query else f"{self._config.server}{path}"
+        headers = [*self._common_headers().items(), *([("Content-Type", kind)] if content is not None else [])]
+        extensions = {
+            "sni_hostname": self._config.server_name,
+            "timeout": {"connect": limits.CONNECT_DEADLINE_S, "read": read_timeout_s},
+        }
         what = f"{method} {path}"
         try:
-            async with self._http.stream(
-                method, path, params=query, content=content, headers=headers, extensions=extensions, timeout=timeout
-            ) as response:
-                if response.status_code >= 300:
+            pool = await self._pool.current()
+            async with pool.stream(method, url, headers=headers, content=content, extensions=extensions) as response:
+                if response.status >= 300:
                     raise await _response_to_failure(response, what)
                 yield response
-        except (httpx2.HTTPError, httpx2.StreamError, OSError) as exc:
+        except (*_HTTP_ERRORS, OSError) as exc:
             raise ApiFailure(what, None, str(exc) or type(exc).__name__) from exc
+
+    def _common_headers(self) -> dict[str, str]:
+        return {
+            "Host": urlsplit(self._config.server).netloc,  # the library omits the brackets of an IPv6 address
+            "User-Agent": self._user_agent,
+            "Accept": JSON,
+            "Accept-Encoding": "identity",
+            **self._credentials.headers(),
+        }
 
 
 async def _split_lines(chunks: AsyncIterator[bytes], subject: str) -> AsyncGenerator[bytes, None]:
@@ -214,24 +220,20 @@ async def _split_lines(chunks: AsyncIterator[bytes], subject: str) -> AsyncGener
 
 
 @asynccontextmanager
-async def _stream_chunks(response: httpx2.Response) -> AsyncIterator[AsyncIterator[bytes]]:
+async def _stream_chunks(response: httpcore2.Response) -> AsyncIterator[AsyncIterator[bytes]]:
     """Yield the chunks of a response body as they arrive.
 
-    If the caller stops reading early, close the response and exhaust the iterator. The HTTP library's async generators
-    then finish normally instead of being garbage-collected.
+    If the caller stops reading early, close the async generators of the HTTP library before they become garbage.
     """
-    pieces = response.aiter_raw()
+    pieces = response.aiter_stream()
     try:
         yield pieces
     finally:
         with trio.move_on_after(CLOSE_DEADLINE_S, shield=True):
-            await response.aclose()
-            with suppress(httpx2.HTTPError, httpx2.StreamError):
-                async for _ in pieces:
-                    pass
+            await pieces.aclose()
 
 
-async def _read_body(response: httpx2.Response, limit: int, subject: str) -> bytes:
+async def _read_body(response: httpcore2.Response, limit: int, subject: str) -> bytes:
     body = bytearray()
     async with _stream_chunks(response) as pieces:
         async for data in pieces:
@@ -241,12 +243,12 @@ async def _read_body(response: httpx2.Response, limit: int, subject: str) -> byt
     return bytes(body)
 
 
-async def _response_to_failure(response: httpx2.Response, subject: str) -> ApiFailure:
+async def _response_to_failure(response: httpcore2.Response, subject: str) -> ApiFailure:
     """Return the failure that the API server's error response describes."""
     try:
         status = as_mapping(json.loads(await _read_body(response, limits.MAX_ERROR_BYTES, subject)))
     except (ValueError, RecursionError, ApiFailure):
         status = {}
-    seconds = response.headers.get("Retry-After", "")
-    retry_after = float(seconds) if seconds.isascii() and seconds.isdecimal() and len(seconds) < 10 else 0.0
-    return ApiFailure(subject, response.status_code, as_text(status.get("message"))[:200], retry_after)
+    seconds = next((value for name, value in response.headers if name.lower() == b"retry-after"), b"")
+    retry_after = float(seconds) if seconds.isdigit() and len(seconds) < 10 else 0.0
+    return ApiFailure(subject, response.status, as_text(status.get("message"))[:200], retry_after)

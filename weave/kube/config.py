@@ -10,8 +10,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import yaml
-
 from weave.addresses import join_host_port
 from weave.errors import LocalError
 from weave.kube.resource import as_list, as_mapping, as_text
@@ -62,6 +60,8 @@ def in_cluster_config(environ: Mapping[str, str], account: Path = SERVICE_ACCOUN
 
 def parse_kubeconfig(content: str, directory: Path, context: str | None = None) -> ApiConfig:
     """Return the configuration of a kubeconfig context; the default is the current context."""
+    import yaml  # a pod has no kubeconfig
+
     try:
         document = as_mapping(yaml.safe_load(content))
     except yaml.YAMLError as exc:
@@ -72,6 +72,8 @@ def parse_kubeconfig(content: str, directory: Path, context: str | None = None) 
     server = as_text(cluster.get("server")).rstrip("/")
     if not server.startswith("https://"):
         raise LocalError(f"the kubeconfig's server {server!r} must start with https://")
+    if not server.isascii():
+        raise LocalError(f"the kubeconfig's server {server!r} is not ASCII; write the host name in Punycode")
     if cluster.get("insecure-skip-tls-verify"):
         raise LocalError(
             "the kubeconfig has insecure-skip-tls-verify, which is not supported; use certificate-authority instead"

@@ -12,7 +12,7 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-import httpx2
+import httpcore2
 
 from weave.errors import EnvironmentFailure, LocalError
 from weave.kube import limits
@@ -76,22 +76,22 @@ class Credentials:
         self._token = token
 
 
-class ReloadingTransport(httpx2.AsyncBaseTransport):
+class ReloadingPool:
     """The connection pool for the API server; it is replaced when the CA certificate changes."""
 
     def __init__(self, config: ApiConfig) -> None:
         self._config = config
         self._file = None if config.ca_file is None else _WatchedFile(config.ca_file)
         self._current_pool = _create_pool(config)
-        self._previous_pool: httpx2.AsyncHTTPTransport | None = None
+        self._previous_pool: httpcore2.AsyncConnectionPool | None = None
         """The pool from before the last change, which may still have requests in flight."""
 
-    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
-        """Send a request and return its response."""
+    async def current(self) -> httpcore2.AsyncConnectionPool:
+        """Return the pool for the next request."""
         changed = self._changed_config()
         if changed is not None:
             await self._replace_pool(changed)
-        return await self._current_pool.handle_async_request(request)
+        return self._current_pool
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -125,9 +125,13 @@ class ReloadingTransport(httpx2.AsyncBaseTransport):
             await outdated.aclose()
 
 
-def _create_pool(config: ApiConfig) -> httpx2.AsyncHTTPTransport:
-    return httpx2.AsyncHTTPTransport(
-        verify=_create_tls_context(config), trust_env=False, socket_options=_SOCKET_OPTIONS
+def _create_pool(config: ApiConfig) -> httpcore2.AsyncConnectionPool:
+    return httpcore2.AsyncConnectionPool(
+        ssl_context=_create_tls_context(config),
+        max_connections=limits.MAX_CONNECTIONS,
+        max_keepalive_connections=limits.MAX_IDLE_CONNECTIONS,
+        keepalive_expiry=limits.IDLE_CONNECTION_S,
+        socket_options=_SOCKET_OPTIONS,
     )
 
 

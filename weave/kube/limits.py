@@ -15,6 +15,11 @@ PAGE_OBJECTS = 500
 
 # Times
 
+MAX_CONNECTIONS = 100
+"""The limit of connections to the API server. Each watch occupies a connection."""
+MAX_IDLE_CONNECTIONS = 20
+IDLE_CONNECTION_S = 5.0
+"""An idle connection is not reused after this time, because a load balancer may have dropped its state."""
 CONNECT_DEADLINE_S = 10.0
 REQUEST_DEADLINE_S = 60.0
 """The timeout of one request. The API server's request timeout is 60 s."""
