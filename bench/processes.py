@@ -26,7 +26,7 @@ RECORD = """
 import atexit, sys
 from pathlib import Path
 atexit.register(lambda: Path(sys.argv[1]).write_text("\\n".join(list(sys.modules))))
-from weave.router.main import main
+from weave.router.__main__ import main
 main(sys.argv[2:])
 """
 IMPORT = """
@@ -34,6 +34,7 @@ import sys
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
+import weave.router.__main__
 for name in Path(sys.argv[1]).read_text().split():
     with suppress(ImportError):
         import_module(name)
@@ -134,7 +135,7 @@ def all_ready(commands: Sequence[Sequence[str]], namespace: str) -> Iterator[lis
         spawned = []
         for command in commands:
             process = _spawn(command, namespace)
-            stack.callback(_end, process)
+            stack.callback(end_process, process)
             spawned.append(process)
         yield [_ready(process, began) for process in spawned]
 
@@ -175,7 +176,7 @@ def _read_until_ready(process: "subprocess.Popen[str]") -> list[str]:
     return lines
 
 
-def _end(process: "subprocess.Popen[str]") -> None:
+def end_process(process: "subprocess.Popen[str]") -> None:
     """Ask it to end; kill it when it will not."""
     if process.poll() is None:
         process.send_signal(signal.SIGTERM)

@@ -10,6 +10,9 @@ INTERRUPTED = 130
 
 def _run_module_main(module: str) -> NoReturn:
     try:
+        from weave.system.imports import defer_unused_modules
+
+        defer_unused_modules()
         sys.exit(import_module(module).main())
     except KeyboardInterrupt:
         raise SystemExit(INTERRUPTED) from None

@@ -1,20 +1,23 @@
 """Modules that many hosts do not need are imported inside the functions that use them."""
 
 import ast
+import hmac
 import subprocess
 import sys
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+
+from weave.system.imports import UNUSED_MODULES
 
 ROOT = Path(__file__).parents[2]
 FILES = sorted(path for package in ("weave", "store") for path in (ROOT / package).rglob("*.py"))
 UNUSED = (
     "dnslib",
     "pyroute2",
-    "urllib.request",
     "weave.features.bgp.controller",
     "weave.features.bgp.session",
     "weave.features.clusters.controller",
@@ -25,6 +28,8 @@ UNUSED = (
     "weave.net.crypt.service",
 )
 """Modules that a router imports only for a password, Docker, BGP, joined clusters or `weave check`."""
+UNUSED_BY_DAEMONS = (*UNUSED_MODULES, "asyncio", "click", "prometheus_client", "rich", "urllib.request", "yaml")
+HAS_BUILT_IN_HASHES = bool(find_spec("_sha2") or find_spec("_sha256"))
 
 
 def late_imports(path: Path) -> Iterator[tuple[str, str]]:
@@ -48,7 +53,57 @@ def test_every_late_import_finds_its_module_and_name(package: str) -> None:
             import_module(f"{module}.{name}")
 
 
+def loaded_modules(code: str) -> set[str]:
+    """Run the code in a new interpreter, and return its modules. A placeholder has not run any code."""
+    report = "print(*(name for name, module in sys.modules.items() if module and is_loaded(module)))"
+    is_loaded = "lambda module: '__builtins__' in vars(module) or not getattr(module, '__cached__', None)"
+    script = f"import sys\n{code}\nis_loaded = {is_loaded}\n{report}"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    return set(done.stdout.splitlines()[-1].split())
+
+
+def run_help(program: str) -> str:
+    """Return code that runs the entry point of a program until it has parsed its options."""
+    return (
+        "import contextlib, weave.programs\nsys.argv[1:] = ['--help']\n"
+        f"with contextlib.suppress(SystemExit): weave.programs.{program}()\n"
+    )
+
+
 def test_a_router_loads_only_what_every_host_needs() -> None:
-    code = f"import sys, weave.router.router; print(*sorted(set({UNUSED}) & set(sys.modules)))"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == []
+    modules = loaded_modules("import weave.router.__main__, weave.router.router")
+    assert {"trio", "json"} <= modules
+    assert modules & {*UNUSED, *UNUSED_BY_DAEMONS, "ssl", *(["_hashlib"] if HAS_BUILT_IN_HASHES else [])} == set()
+
+
+def test_the_agent_loads_only_what_every_node_needs() -> None:
+    modules = loaded_modules(f"{run_help('kube')}import weave.kube.client, weave.kube.node.agent")
+    assert modules & {*UNUSED_BY_DAEMONS, "cryptography", "starlette"} == set()
+
+
+def test_the_policy_controller_loads_only_what_every_node_needs() -> None:
+    modules = loaded_modules(
+        f"{run_help('npc')}weave.system.imports.import_starlette_without_asyncio()\n"
+        "import weave.npc.status, weave.npc.source.kubernetes"
+    )
+    assert modules & {*UNUSED_BY_DAEMONS, "cryptography"} == set()
+
+
+def test_deferred_modules_work_at_their_first_use() -> None:
+    modules = loaded_modules(
+        "import weave.router.__main__, weave.router.router\n"
+        "from weave.features.services.health_checks import _tls_context\n"
+        "_tls_context()\n"
+        "import asyncio.events, http.client, weave.api.metrics, weave.netlink.iproute\n"
+        "assert http.client.responses[404] == 'Not Found'\n"
+        "asyncio.run(asyncio.sleep(0))"
+    )
+    assert {"ssl", "asyncio", "http.client"} <= modules
+
+
+def test_the_hashes_of_a_router_are_those_of_openssl() -> None:
+    digests = [hmac.digest(b"key", b"text", name) for name in ("sha256", "blake2s")]
+    loaded_modules(
+        "import weave.router.__main__, hmac\n"
+        f"assert [hmac.digest(b'key', b'text', name) for name in ('sha256', 'blake2s')] == {digests}"
+    )

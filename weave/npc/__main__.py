@@ -1,5 +1,5 @@
 """`python -m weave.npc`: the policy controller."""
 
-from weave.npc.main import main
+from weave.programs import npc
 
-main()
+npc()

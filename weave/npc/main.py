@@ -31,9 +31,8 @@ from weave.npc.options import ControllerSettings, parse_options
 from weave.npc.placement import PodSource
 from weave.npc.router_watch import report_policy_required
 from weave.npc.ruleset.nft_text import render_table_deletion
-from weave.npc.source.directory import DirectorySource
 from weave.npc.source.store import PolicySource
-from weave.system import process
+from weave.system import imports, process
 from weave.system.router_command import start_advice
 from weave.system.systemd import READY, STOPPING, notify, ping_watchdog
 
@@ -69,6 +68,7 @@ def tune_gc() -> None:
 
 
 async def _run(settings: ControllerSettings) -> None:
+    imports.import_starlette_without_asyncio()
     from weave.npc.status import serve_tcp, serve_unix  # slow to import; usage errors do not need it
 
     if os.geteuid() != 0:
@@ -161,6 +161,8 @@ def is_running(path: Path) -> bool:
 def make_policy_source(settings: ControllerSettings) -> tuple[PolicySource, PodSource]:
     """Return the policy source, and the `PodSource` that selects where pods are read from."""
     if settings.policy_dir is not None:
+        from weave.npc.source.directory import DirectorySource  # loads the YAML parser
+
         return DirectorySource(settings.policy_dir), PodSource.CONTAINERS
     from weave.kube.config import discover_config  # slow to import, and only needed with Kubernetes
     from weave.npc.source.kubernetes import KubernetesPolicySource

@@ -32,7 +32,6 @@ from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
 from weave.npc.explain.unmatched import find_ineffective_rule_peers, find_unmatched_selectors
-from weave.npc.metrics import CONTENT_TYPE, render_metrics
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
@@ -47,7 +46,6 @@ from weave.npc.policy.model import (
 from weave.npc.policy.objects import MESH_ADDRESS
 from weave.npc.policy.workloads import SERVICE_NAME_LABEL
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
-from weave.npc.source.directory import DirectorySource
 
 log = logging.getLogger("weave.npc")
 
@@ -137,6 +135,8 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
 
 def _build_metrics_app(controller: PolicyController) -> Starlette:
     async def metrics(_: Request) -> Response:
+        from weave.npc.metrics import CONTENT_TYPE, render_metrics  # the library takes 2 MiB
+
         text = render_metrics(controller, await _read_drop_counters(), await controller.http.read_request_counts())
         return PlainTextResponse(text, media_type=CONTENT_TYPE)
 
@@ -182,6 +182,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     placed = controller.compiler_input
     done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
+    directory: Path | None = getattr(controller.source, "directory", None)  # `DirectorySource` would import YAML
     return {
         "ready": controller.is_ready,
         "trouble": controller.enforcement_error,
@@ -191,9 +192,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "synced": controller.store.is_synced,
             "well": controller.store.state.is_healthy,
             "state": controller.store.state.message,
-            "directory": str(controller.source.directory.resolve())
-            if isinstance(controller.source, DirectorySource)
-            else None,
+            "directory": None if directory is None else str(directory.resolve()),
         },
         "router": {"socket": str(controller.router_socket), "trouble": controller.router_watch.error},
         "reports": controller.logging_error,

@@ -1,6 +1,11 @@
 """`python -m weave.router`: the process that `weave router` and `weave launch` run."""
 
 try:
+    from weave.system import imports
+
+    imports.defer_unused_modules()
+    imports.defer_system_openssl()
+    imports.import_starlette_without_asyncio()
     from weave.router.main import main
 except KeyboardInterrupt:  # ctrl-c while modules are loaded
     raise SystemExit(130) from None

@@ -22,7 +22,7 @@ from weave.api.services import HealthCheck
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.services.namespaces import verify_namespace
 from weave.net.host.namespace import namespace, run_in_each_netns
-from weave.system.resources import raise_if_exhausted
+from weave.system.resources import OutOfResources, raise_if_exhausted
 
 MAX_STATUS_BYTES = 1024
 NO_NAMESPACE = "no network namespace"
@@ -38,6 +38,7 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
         return NO_NAMESPACE
     if spec.kind == "none":
         return ""
+    tls = _tls_context() if spec.kind == "https" else None
     try:
         with namespace(attachment.netns) as descriptor:
             (opened,) = await run_in_each_netns([descriptor], partial(_open_socket, attachment, address))
@@ -48,25 +49,29 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
         return NO_NAMESPACE
     with trio.move_on_after(spec.timeout_s), trio.socket.from_stdlib_socket(opened) as connection:
         try:
-            return await _run_health_check(connection, address, spec)
+            return await _run_health_check(connection, address, spec, tls)
         except (OSError, trio.BrokenResourceError) as exc:
             raise_if_exhausted(exc)
-            return _describe_error(exc)
+            return _describe_error(exc, uses_tls=tls is not None)
     return f"no answer in {spec.timeout_s} s"
 
 
-def _describe_error(error: BaseException | None) -> str:
+def _describe_error(error: BaseException | None, *, uses_tls: bool) -> str:
     """Return the reason for a failed health check."""
     if isinstance(error, trio.BrokenResourceError):  # each stream wraps the error of the layer below
-        return _describe_error(error.__cause__)
-    if isinstance(error, ssl.SSLError):
+        return _describe_error(error.__cause__, uses_tls=uses_tls)
+    if uses_tls and isinstance(error, ssl.SSLError):
         return "TLS handshake failed"
     return os.strerror(error.errno if isinstance(error, OSError) and error.errno else errno.EIO).lower()
 
 
 @cache
-def _tls_context() -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def _tls_context() -> "ssl.SSLContext":
+    """Return the context for HTTPS checks. The router loads `ssl` at this first use (`weave.system.imports`)."""
+    try:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    except (ImportError, OSError) as exc:
+        raise OutOfResources(f"cannot load OpenSSL for an HTTPS health check: {exc}") from exc
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
@@ -84,15 +89,15 @@ def _open_socket(
     return opened
 
 
-async def _run_health_check(connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck) -> str:
+async def _run_health_check(
+    connection: trio.socket.SocketType, address: IPAddress, spec: HealthCheck, tls: "ssl.SSLContext | None"
+) -> str:
     await connection.connect((str(address), spec.port))
     if spec.kind == "tcp":
         return ""
     stream: trio.abc.Stream = trio.SocketStream(connection)
-    if spec.kind == "https":
-        stream = trio.SSLStream(
-            stream, _tls_context(), server_hostname=spec.host.partition(":")[0] or None, https_compatible=True
-        )
+    if tls is not None:
+        stream = trio.SSLStream(stream, tls, server_hostname=spec.host.partition(":")[0] or None, https_compatible=True)
     host = spec.host or join_host_port(str(address), spec.port)
     headers = [("Host", host), ("User-Agent", "weave"), ("Connection", "close")]
     request = h11.Request(method="GET", target=spec.path, headers=headers)

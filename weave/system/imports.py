@@ -1,0 +1,60 @@
+"""Save memory by not loading the modules that weave's dependencies import but do not use.
+
+A daemon calls these functions before it imports any dependency. Only modules of the standard library are deferred, so
+an upgrade of weave cannot replace a module before its first use.
+"""
+
+import inspect
+import sys
+from importlib import import_module
+from importlib.util import find_spec, module_from_spec
+
+UNUSED_MODULES = ("bz2", "lzma", "calendar", "html", "http.client")
+"""`shutil`, `email` and Starlette import these modules, which take up to 1.5 MiB."""
+
+
+def defer_import(name: str, **attributes: object) -> None:
+    """Register a placeholder that imports the module at the first access to an attribute other than `attributes`.
+
+    `importlib.util.LazyLoader` does not help, because the `import` statement itself loads a lazy module.
+    """
+    spec = None if name in sys.modules else find_spec(name)
+    if spec is None:
+        return
+    placeholder = module_from_spec(spec)
+
+    def load(attribute: str) -> object:
+        if sys.modules.get(name) is placeholder:
+            del sys.modules[name]
+        return getattr(import_module(name), attribute)
+
+    vars(placeholder).update(attributes, __getattr__=load)
+    sys.modules[name] = placeholder
+    package, _, submodule = name.rpartition(".")
+    if package:
+        setattr(sys.modules[package], submodule, placeholder)
+
+
+def defer_unused_modules() -> None:
+    """Defer the imports of `UNUSED_MODULES`."""
+    for name in UNUSED_MODULES:
+        defer_import(name)
+
+
+def defer_system_openssl() -> None:
+    """Save 4 MiB in a process that rarely uses TLS. `cryptography` has its own copy of OpenSSL.
+
+    trio imports `ssl`, and `hashlib` imports `_hashlib`; both load the system's OpenSSL. Without `_hashlib`, `hashlib`
+    and `hmac` use Python's built-in hash functions. Some builds of Python omit these functions, and keep `_hashlib`.
+    """
+    defer_import("ssl")
+    if find_spec("_sha2") or find_spec("_sha256"):
+        sys.modules.setdefault("_hashlib", None)  # type: ignore[arg-type]  # None makes the import fail
+
+
+def import_starlette_without_asyncio() -> None:
+    """Save 1 MiB. Before Python 3.13, Starlette imports asyncio for one function, which `inspect` has too."""
+    defer_import("asyncio", iscoroutinefunction=inspect.iscoroutinefunction)
+    import_module("starlette.routing")
+    if "asyncio.events" not in sys.modules:
+        sys.modules.pop("asyncio", None)  # the placeholder must not become the parent of asyncio's submodules
