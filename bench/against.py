@@ -1,7 +1,8 @@
 """`python -m bench NAME --against COMMIT`: run one bench on this checkout and on another commit, in turns.
 
 The other commit runs its own version of the bench with its own dependencies, because benches import weave's internals.
-Only the measurements that both versions have under one label are compared.
+Only the measurements that both versions have under one label are compared. A bench with the option `--python` runs only
+the other commit's programs, so that commit does not need to have the bench.
 """
 
 import argparse
@@ -12,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.harness import REPOSITORY, CannotMeasure
+from bench.registry import benches
 from bench.report import AT_MOST, number, table
 from bench.stats import interleaved, median
 from bench.suite import Figure, run_once, summarise
@@ -33,7 +35,7 @@ def main(name: str, argv: Sequence[str]) -> int:
         checkout = _check_out(args.against)
         sides = {
             "current": partial(run_once, name, options),
-            "baseline": partial(run_once, name, options, python=checkout / ".venv/bin/python", checkout=checkout),
+            "baseline": partial(_run_baseline, name, options, checkout),
         }
         results = interleaved(sides, args.runs)
         rows = compare(summarise(name, results["current"]), summarise(name, results["baseline"]))
@@ -42,6 +44,13 @@ def main(name: str, argv: Sequence[str]) -> int:
         return 1
     print("\n".join(table([(name, "this checkout", args.against, "ratio", "range", "better"), *rows])))
     return 0
+
+
+def _run_baseline(name: str, options: Sequence[str], checkout: Path) -> Mapping[str, object]:
+    python = checkout / ".venv/bin/python"
+    if benches()[name].has_python_option:
+        return run_once(name, [*options, f"--python={python}"])
+    return run_once(name, options, python=python, checkout=checkout)
 
 
 def compare(current: Sequence[Figure], baseline: Sequence[Figure]) -> list[tuple[str, ...]]:

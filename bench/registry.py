@@ -24,6 +24,8 @@ class Bench:
     main: Callable[[Sequence[str]], int]
     in_suite: Sequence[str] | None
     """Options of one of several runs, which need fewer rounds each; None: one run is enough."""
+    has_python_option: bool
+    """The bench measures the installation of weave that its option `--python` names."""
 
 
 def benches() -> dict[str, Bench]:
@@ -36,7 +38,14 @@ def benches() -> dict[str, Bench]:
         name = getattr(module, "NAME", None)
         if name is not None:
             measured = getattr(module, "MEASURED", "") or _first_sentence(module.__doc__ or "")
-            found[name] = Bench(name, measured, str(module.GOAL), module.main, getattr(module, "IN_SUITE", ()))
+            found[name] = Bench(
+                name,
+                measured,
+                str(module.GOAL),
+                module.main,
+                getattr(module, "IN_SUITE", ()),
+                getattr(module, "HAS_PYTHON_OPTION", False),
+            )
     return {name: found[name] for name in sorted(found)}
 
 
