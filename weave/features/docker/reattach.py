@@ -96,12 +96,18 @@ class ContainerReattacher:
                 await self._delete_spec(key)
 
     async def attach_all(self) -> None:
-        """Reattach the containers whose start events were missed."""
+        """Reattach the containers whose start events were missed. A failure does not affect other containers."""
         for present in self._containers.attachments():  # a restored state file may have outdated requests
             if (spec := self._stored.get(attachment_key(present))) is not None:
                 await self.handle_attach(spec, present)
         for container in sorted({container for container, _ in self._stored}):
-            await self._reattach_container(container)
+            try:
+                await self._reattach_container(container)
+            except (WeaveError, trio.TooSlowError) as exc:
+                log.warning(
+                    "cannot reattach a restarted container",
+                    extra=fields(container=container[:12], reason=str(exc) or "timed out"),
+                )
 
     async def _reattach_container(self, container: str) -> None:
         for key, spec in self._list_attach_specs(container):

@@ -13,6 +13,7 @@ from store import MemoryStore
 from weave.api.address_request import SpecificAddress
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
+from weave.errors import EnvironmentFailure
 from weave.features.docker.engine import NoSuchObject
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.reattach import ADDRESS_TIMEOUT_S, TABLE, ContainerReattacher, decode_spec
@@ -37,7 +38,7 @@ class FakeHost:
         return self.attached
 
     async def inspect(self, kind_or_container: str, *_arguments: object) -> object:
-        if kind_or_container == CONTAINER:  # the datapath inspects an interface
+        if kind_or_container != "containers":  # the datapath inspects an interface
             return next(iter(self.attached), None)
         if self.pid is None:
             raise NoSuchObject("no such container")
@@ -67,7 +68,7 @@ class FakeHost:
 
 
 @pytest.fixture
-async def host(autojump_clock: MockClock) -> FakeHost:
+async def host() -> FakeHost:
     """A host whose container was attached before the router restarted."""
     host = FakeHost()
     await (await host.start_router()).handle_attach(AttachSpec(CONTAINER, Path("/proc/7/ns/net")), ATTACHMENT)
@@ -98,7 +99,7 @@ async def test_a_resync_updates_an_outdated_request_and_keeps_the_interface(host
 
 @pytest.mark.parametrize(("conflict_s", "address"), [(ADDRESS_TIMEOUT_S - 1, FIRST), (3600, FREE)])
 async def test_a_new_address_is_allocated_only_if_the_conflict_lasts(
-    host: FakeHost, conflict_s: float, address: Any
+    host: FakeHost, conflict_s: float, address: Any, autojump_clock: MockClock
 ) -> None:
     host.attached = [replace(ATTACHMENT, addresses=(FIRST,))]
     reattacher = await host.start_router()
@@ -122,3 +123,29 @@ async def test_only_the_addresses_that_remain_after_a_detach_are_stored(
 async def test_the_request_is_stored_until_the_container_is_removed(host: FakeHost, kind: str, stored: int) -> None:
     await (await host.start_router()).handle_event(ContainerEvent(kind, CONTAINER))
     assert len(await host.read_stored_addresses()) == stored
+
+
+@pytest.mark.parametrize("failure", [EnvironmentFailure("no such process"), Conflict("the MAC is in use")])
+async def test_a_failed_container_does_not_stop_the_resync(
+    host: FakeHost,
+    failure: Exception,
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    broken = replace(ATTACHMENT, container="0" * 64)
+    attach = host.attach
+
+    async def attach_or_fail(spec: AttachSpec) -> ContainerAttachment:
+        if spec.container == broken.container:
+            raise failure
+        return await attach(spec)
+
+    reattacher = await host.start_router()
+    host.attached = [broken]
+    await reattacher.handle_attach(AttachSpec(broken.container, Path()), broken)
+    host.attached = []
+    monkeypatch.setattr(host, "attach", attach_or_fail)
+    await reattacher.attach_all()
+    assert [attachment.container for attachment in host.attached] == [CONTAINER]
+    assert "cannot reattach a restarted container" in caplog.messages
