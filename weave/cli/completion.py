@@ -4,7 +4,7 @@ A completion never fails and has a short timeout. If the router or runtime does 
 """
 
 from collections.abc import Callable
-from typing import cast
+from typing import Literal, cast
 
 import click
 
@@ -13,6 +13,9 @@ from weave.errors import WeaveError
 
 RESPONSE_TIMEOUT_S = 2.0
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
+CandidateKind = Literal[
+    "attached_container_ids", "configured_peer_addresses", "dns_names", "endpoint_names", "host_names", "service_names"
+]
 
 
 def complete_running_containers(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
@@ -22,7 +25,7 @@ def complete_running_containers(ctx: click.Context, param: click.Parameter, inco
     return [word for word in list_container_and_netns_names() if word.startswith(incomplete)]
 
 
-def complete_from_report(kind: str) -> Complete:
+def complete_from_report(kind: CandidateKind) -> Complete:
     """Return a shell completion callback that takes its candidates from the router's report.
 
     `kind` names a function in `weave.api.text.completion`, such as `host_names`.

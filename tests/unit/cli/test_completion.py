@@ -1,12 +1,15 @@
 """The shell completes words of the command line, and what the router and the runtimes of this host know."""
 
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from click.testing import CliRunner
 
 from tests.unit.api.fake import FakeControl
+from weave.api.text import completion as report_candidates
 from weave.cli.app import weave
+from weave.cli.completion import CandidateKind
 from weave.cli.containers import resolve
 
 
@@ -56,6 +59,11 @@ def test_the_shell_completes(words: str, found: set[str]) -> None:
 )
 def test_the_shell_completes_hosts_containers_and_names(words: str, found: set[str], router: FakeControl) -> None:
     assert complete(words) == found
+
+
+@pytest.mark.parametrize("kind", get_args(CandidateKind))
+def test_each_kind_of_candidate_names_a_function(kind: str) -> None:
+    assert callable(getattr(report_candidates, kind))
 
 
 def test_without_a_router_nothing_is_offered(socket_path: Path) -> None:

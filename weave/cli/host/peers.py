@@ -49,7 +49,11 @@ def invite(as_json: bool) -> None:
 
 @click.command(epilog="Example: weave forget 192.0.2.7")
 @click.argument(
-    "peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.complete_from_report("peer_targets")
+    "peers",
+    nargs=-1,
+    required=True,
+    metavar="PEER...",
+    shell_complete=completion.complete_from_report("configured_peer_addresses"),
 )
 def forget(peers: Sequence[str]) -> None:
     """Stop connecting to peers. Established connections are kept."""
