@@ -108,7 +108,7 @@ def test_haproxy_is_confined_with_a_single_uid(tmp_path: Path) -> None:
 
 def test_a_failed_up_leaves_no_process(name: str) -> None:
     assert weave("lab", "--lab", name, "up", "1", "--vxlan-port", "0").returncode == 1
-    script = f"from weave.lab import userns; assert not userns.remove({name!r})"
+    script = f"from weave.lab import userns; assert not userns.remove_rootless_labs({name!r})"
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
