@@ -27,6 +27,8 @@ from weave.dns.record_store import COMMON, RecordStore
 
 VERSIONS = {rtypes.A: 4, rtypes.AAAA: 6}
 ARPA = b"arpa"
+PODMAN_DOMAIN: Labels = (b"dns", b"podman")
+"""The search domain of Podman's bridge networks. Podman puts it before or after weave's domain at random."""
 TC_AT = 2
 TC_BIT = 0x02
 
@@ -54,6 +56,8 @@ class ContainerDnsView:
             return self._clusterset_reply(query, self._record_store.lookup(name, query.qtype))
         apex = self._record_store.apex
         is_weave = name[-len(apex) :] == apex
+        if not is_weave and name[1:][-len(PODMAN_DOMAIN) :] == PODMAN_DOMAIN:
+            name = name[: -len(PODMAN_DOMAIN)]
         matches = self._record_store.resolve_in_networks(
             name if is_weave else name + apex, networks, None if is_weave else networks
         )

@@ -55,6 +55,7 @@ def ask(view: ContainerDnsView, name: str, *networks: str, qtype: str = "A") -> 
         ("db.example.org", ["shop_back"], ["10.40.2.3"]),
         ("db.shop_back", ["shop_front", "shop_back"], ["10.40.2.3"]),
         ("db.shop_back.weave.local", [""], ["10.40.2.3"]),
+        ("db.dns.podman", ["shop_back"], ["10.40.2.3"]),
         ("both", [""], ["10.32.0.1"]),
         ("six", [""], ["10.33.0.6"]),
     ],
@@ -72,6 +73,8 @@ def test_a_name_has_the_addresses_of_the_askers_networks(
     [
         ("cache", ["shop_front"]),
         ("db", [""]),
+        ("cache.dns.podman", ["shop_front"]),
+        ("dns.podman", [""]),
         ("db.example.org", ["shop_front"]),
         ("db.shop_back", ["shop_front"]),
         ("www.example.org", [""]),
