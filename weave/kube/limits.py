@@ -12,12 +12,12 @@ MAX_OBJECTS = 200_000
 """The maximum number of objects per kind; more than in the largest cluster that Kubernetes supports."""
 PAGE_OBJECTS = 500
 """The page size of a list is the same as in client-go."""
-
-# Times
-
 MAX_CONNECTIONS = 100
 """The limit of connections to the API server. Each watch occupies a connection."""
 MAX_IDLE_CONNECTIONS = 20
+
+# Times
+
 IDLE_CONNECTION_S = 5.0
 """An idle connection is not reused after this time, because a load balancer may have dropped its state."""
 CONNECT_DEADLINE_S = 10.0

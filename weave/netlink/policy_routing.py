@@ -113,7 +113,7 @@ def add_lookup_main_rule(priority: int, destination: IPNetwork) -> Message:
     return Message(nl.RTM_NEWRULE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, _pack_main_table_rule(priority, destination))
 
 
-def delete_main_rule(priority: int, destination: IPNetwork) -> Message:
+def delete_lookup_main_rule(priority: int, destination: IPNetwork) -> Message:
     """Revert `add_lookup_main_rule`."""
     return Message(nl.RTM_DELRULE, 0, _pack_main_table_rule(priority, destination))
 

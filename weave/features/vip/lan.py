@@ -242,7 +242,7 @@ def sync_lookup_main_rules(
             [policy_routing.add_lookup_main_rule(*rule) for rule in desired - present], "add an ip rule for a VIP"
         )
         obsolete = [(priority, network) for priority, network in present - desired if may_delete(network)]
-        _run_deletions(netlink, [policy_routing.delete_main_rule(*rule) for rule in obsolete])
+        _run_deletions(netlink, [policy_routing.delete_lookup_main_rule(*rule) for rule in obsolete])
 
 
 def read_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:

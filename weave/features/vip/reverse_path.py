@@ -6,7 +6,7 @@ that subnet and a container, from forwarding and from the filter. This rule ther
     ip rule add to CONTAINER_RANGE lookup main
 
 With br_netfilter, an IPv6 filter such as firewalld's sees a frame that another host has forwarded over the bridge, and
-finds that the route to its external source does not use the bridge. The filter looks that route up with the frame's
+finds that the route to its external source does not use the bridge. The filter's FIB lookup uses the frame's
 mark, so these rules give it another answer:
 
     ip -6 rule add from CONTAINER_RANGE fwmark MARK iif lo lookup 6790
