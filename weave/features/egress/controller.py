@@ -52,6 +52,7 @@ from weave.features.egress.state import (
     find_source_routes,
     internal_networks,
     select_egress_ips,
+    source_route_limit_warnings,
     vip_requests,
 )
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
@@ -526,3 +527,4 @@ class Egress:
         for report in self.reports():
             if report["Holder"]:  # the VIP controller warns of an egress IP without an owner
                 yield from (f"{report['Address']}: {problem}" for problem in report["Problems"])
+        yield from source_route_limit_warnings(self._requests, self._vips.lan)

@@ -1,6 +1,6 @@
 """Derive the egress IP of each container, the routing table of each egress IP, and the exempt destinations. No I/O."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, is_address, parse_address, parse_host_ip
@@ -41,17 +41,32 @@ class SourceRoute:
 
 
 def find_source_routes(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> list[SourceRoute]:
+    """Return a route for each of the first `MAX_SOURCE_ROUTES` routing tables that egress IPs of an IP version use."""
+    return [
+        SourceRoute(version, table, number * (SOURCE_ROUTE_MASK // MAX_SOURCE_ROUTES), tables[table])
+        for version, tables in _group_by_table(egress_ips, lan).items()
+        for number, table in enumerate(sorted(tables)[:MAX_SOURCE_ROUTES], 1)
+    ]
+
+
+def source_route_limit_warnings(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> Iterator[str]:
+    """Yield a warning for each routing table that `find_source_routes` leaves out."""
+    for tables in _group_by_table(egress_ips, lan).values():
+        for table in sorted(tables)[MAX_SOURCE_ROUTES:]:
+            yield (
+                f"{', '.join(map(str, sorted(tables[table], key=address_sort_key)))}: this host uses the main routing "
+                f"table instead of table {table}; egress IPs can use {MAX_SOURCE_ROUTES} tables per address family"
+            )
+
+
+def _group_by_table(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> dict[int, dict[int, dict[IPAddress, Nic]]]:
     """Group the egress IPs to which the host's source routing applies by IP version and routing table."""
     groups: dict[int, dict[int, dict[IPAddress, Nic]]] = {4: {}, 6: {}}
     for address in egress_ips:
         nic = lan.find_nic(address)
         if isinstance(nic, Nic) and (table := lan.find_source_routing_table(address, nic)) is not None:
             groups[address.version].setdefault(table, {})[address] = nic
-    return [
-        SourceRoute(version, table, number * (SOURCE_ROUTE_MASK // MAX_SOURCE_ROUTES), tables[table])
-        for version, tables in groups.items()
-        for number, table in enumerate(sorted(tables)[:MAX_SOURCE_ROUTES], 1)
-    ]
+    return groups
 
 
 def find_clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[EgressClient]:

@@ -5,6 +5,7 @@ from itertools import permutations
 
 import pytest
 
+from tests.unit.features.vip.test_eligibility import lan
 from weave.addresses import IPAddress
 from weave.api.egress import LABEL, EgressRule, parse_egress_rule
 from weave.api.vip import OwnerPolicy
@@ -13,12 +14,19 @@ from weave.controllers.lww import LwwMap, VersionedValue
 from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import decode_rule, encode_rule
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
-from weave.features.egress.state import find_clients, internal_networks, vip_requests
+from weave.features.egress.state import (
+    find_clients,
+    find_source_routes,
+    internal_networks,
+    source_route_limit_warnings,
+    vip_requests,
+)
 from weave.features.vip.gossip import decode_vip
 from weave.labels import LABELS_UNKNOWN
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
+from weave.netlink.policy_routing import Rule
 from weave.router.report_rows import EndpointRowCache
 from weave.wire import WireError, pack
 
@@ -169,3 +177,13 @@ def test_unknown_labels_drop_outbound_traffic_if_a_rule_selects_by_label() -> No
     assert find_clients([], [unknown]) == []
     assert [client.egress_ip for client in find_clients([by_subnet], [unknown])] == [OTHER]
     assert [client.egress_ip for client in find_clients([by_subnet, BANK], [unknown])] == [None]
+
+
+def test_a_routing_table_over_the_limit_is_reported() -> None:
+    egress_ips = [FIXED + number for number in range(16)]
+    rules = tuple(Rule(table, None, False, table, ip_network(ip)) for table, ip in enumerate(egress_ips, 100))
+    host = lan("eth0 192.168.1.2/24", rules=rules)
+    assert [route.table for route in find_source_routes(egress_ips, host)] == list(range(100, 115))
+    [warning] = source_route_limit_warnings(egress_ips, host)
+    assert warning.startswith("192.168.1.75: this host uses the main routing table instead of table 115")
+    assert not list(source_route_limit_warnings(egress_ips[1:], host))
