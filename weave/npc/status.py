@@ -182,7 +182,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     placed = controller.compiler_input
     done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
-    directory: Path | None = getattr(controller.source, "directory", None)  # `DirectorySource` would import YAML
+    directory = controller.source.directory
     return {
         "ready": controller.is_ready,
         "trouble": controller.enforcement_error,

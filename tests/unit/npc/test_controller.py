@@ -40,6 +40,8 @@ class FakeKernel:
 
 
 class OnePolicy:
+    directory = None
+
     async def run(self, deliver):
         deliver([upsert(pod()), upsert(policy()), SourceSynced()])
         await trio.sleep_forever()

@@ -135,6 +135,8 @@ async def test_invalid_router_response_is_an_error(tmp_path: Path, status: int, 
 
 @dataclass
 class NoSource:
+    directory = None
+
     async def run(self, deliver: Deliver) -> None:
         await trio.sleep_forever()
 

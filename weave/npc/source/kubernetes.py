@@ -132,6 +132,7 @@ class KubernetesPolicySource:
     config: ApiConfig
     node: str
     """The node name that appears as the source of events."""
+    directory: None = None
 
     async def run(self, deliver: Deliver) -> None:
         """Watch every resource kind that policies depend on, and pass the changes to `deliver`; never returns."""

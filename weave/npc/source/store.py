@@ -7,6 +7,7 @@ fails later, its last reported objects stay valid.
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, Protocol, TypeAlias, assert_never
 
 from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND
@@ -73,6 +74,10 @@ Deliver: TypeAlias = Callable[[Sequence[SourceChange]], None]
 
 class PolicySource(Protocol):
     """The interface of a policy source, which reports policies and the objects that they refer to."""
+
+    @property
+    def directory(self) -> Path | None:
+        """Return the directory of the policies, or None if they do not come from files."""
 
     async def run(self, deliver: Deliver) -> None:
         """Report all objects, then every change. Never return, and retry transient errors instead of raising."""
