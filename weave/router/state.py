@@ -172,14 +172,13 @@ async def persist_peer_targets(
     """
     texts = {normalize_address(text, port): text.strip() for text in added}
     superseded = {*texts, *(normalize_address(text, port) for text in dropped)}
-    stored = [key.decode() for key in sorted(await store.read(TARGETS_TABLE))]
-    await store.commit(
-        [
-            *(
-                Delete(TARGETS_TABLE, text.encode())
-                for text in stored
-                if replace or normalize_address(text, port) in superseded
-            ),
-            *(Put(TARGETS_TABLE, text.encode(), b"") for text in texts.values()),
-        ]
-    )
+    stored = {key.decode() for key in await store.read(TARGETS_TABLE)}
+    kept = {text for text in stored if not replace and normalize_address(text, port) not in superseded}
+    desired = kept.union(texts.values())
+    if desired != stored:  # the Kubernetes agent resends the same addresses every minute
+        await store.commit(
+            [
+                *(Delete(TARGETS_TABLE, text.encode()) for text in sorted(stored - desired)),
+                *(Put(TARGETS_TABLE, text.encode(), b"") for text in sorted(desired - stored)),
+            ]
+        )

@@ -47,6 +47,17 @@ def test_a_target_is_remembered_once_however_it_is_written(
     assert list(trio.run(scenario)) == left
 
 
+@pytest.mark.parametrize("replace", [False, True])
+def test_resending_the_stored_targets_writes_nothing(replace: bool) -> None:
+    async def scenario() -> None:
+        store = MemoryStore()
+        await persist_peer_targets(store, ["192.0.2.7", "h1"], (), port=PORT)
+        store.disk.fail("any write fails")
+        await persist_peer_targets(store, ["h1", "192.0.2.7"], (), port=PORT, replace=replace)
+
+    trio.run(scenario)
+
+
 # --- copied state files ---------------------------------------------------------------------------------------------
 
 
