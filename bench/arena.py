@@ -75,7 +75,7 @@ def arena(name: str, *, with_nebula: bool = True, with_relayed: bool = False) ->
             "no ping through the sleeve",
             SETTLE_DEADLINE_S,
         )
-        pids = tuple(_sleeve(namespace(lab.name, host)) for host in ("h1", "h2"))
+        pids = tuple(sleeve_pid(namespace(lab.name, host)) for host in ("h1", "h2"))
         sides = {SLEEVE: Side(SLEEVE, namespace(lab.name, "h1", "p1"), namespace(lab.name, "h2", "p2"), address, pids)}
         if with_relayed:
             sides[RELAYED] = _relayed(lab)
@@ -106,7 +106,7 @@ def _relayed(lab: Lab) -> Side:
             f"{here} does not reach {there} through h2",
             RELAY_DEADLINE_S,
         )
-    pids = tuple(_sleeve(namespace(lab.name, host)) for host in ("h1", "h2", "h3"))
+    pids = tuple(sleeve_pid(namespace(lab.name, host)) for host in ("h1", "h2", "h3"))
     return Side(RELAYED, namespace(lab.name, "h1", "p1"), namespace(lab.name, "h3", "p3"), address, pids)
 
 
@@ -125,7 +125,7 @@ def round_trip_us(side: Side, count: int = 200) -> float:
     return float(found[1]) * 1000
 
 
-def _sleeve(host: str) -> int:
+def sleeve_pid(host: str) -> int:
     """Return the process of a host's sleeve."""
     for pid in kernel.pids_in(host):
         if b"weave.net.sleeve.main" in Path(f"/proc/{pid}/cmdline").read_bytes():

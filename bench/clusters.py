@@ -78,22 +78,24 @@ def measure(given: argparse.Namespace) -> Result:
     )
 
 
+def cluster_options(number: int) -> list[str]:
+    """Return the options of a lab host that is a cluster of its own, and joins the cluster of the first host."""
+    return [
+        "--password",
+        "bench bench bench",
+        f"--cluster-name=c{number}",
+        "--network-range=10.32.0.0/11",
+        f"--ipalloc-range=10.{32 + number}.0.0/16",
+        "--ipalloc-init=consensus=1",
+        f"--cluster-peer={underlay_address(1)}",
+    ]
+
+
 def _join(lab: Lab) -> dict[str, str]:
     """Start one cluster on each host; return the address of each host's container."""
     addresses = {}
     for number in (1, 2, 3):
-        lab.up(
-            number,
-            options=[
-                "--password",
-                "bench bench bench",
-                f"--cluster-name=c{number}",
-                "--network-range=10.32.0.0/11",
-                f"--ipalloc-range=10.{32 + number}.0.0/16",
-                "--ipalloc-init=consensus=1",
-                f"--cluster-peer={underlay_address(1)}",
-            ],
-        )
+        lab.up(number, options=cluster_options(number))
         addresses[f"h{number}"] = lab.run(f"h{number}", f"p{number}")[0].partition("/")[0]
     for place, host in (("p1", "h2"), ("p1", "h3"), ("p2", "h3")):
         _await_ping(lab, place, addresses[host])

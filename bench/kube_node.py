@@ -11,17 +11,22 @@ import socket
 import ssl
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
+import outcome
 import trio
 
 from bench import handmade
 from bench.harness import REPOSITORY, CannotMeasure, need_root, run, scratch
 from bench.processes import READY_DEADLINE_S, Usage, end_process, usage
 from bench.report import AT_MOST, Result, Row, Verdict
-from bench.watching import LOOK_S, last_line
+from bench.watching import last_line, wait
 from weave.lab import kernel
 from weave.lab.lab import temporary_lab
 from weave.lab.names import SWITCH, namespace, underlay_address
@@ -35,6 +40,7 @@ HAS_PYTHON_OPTION = True
 LAB = "benchnode"
 NODE = "node1"
 GOAL_MIB = 128
+TMPFS = "/dev/shm"
 API_SERVER_NAME = "localhost"
 EMPTY_LISTS = (
     "/api/v1/pods",
@@ -45,6 +51,7 @@ EMPTY_LISTS = (
 )
 BIND_RUN = 'mount --bind "$0" /run && exec "$@"'
 """Gives the programs a private `/run`, for their sockets and the service account."""
+T = TypeVar("T")
 
 
 def main(argv: Sequence[str]) -> int:
@@ -57,25 +64,61 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--idle", type=float, default=35.0, help="seconds between readiness and the measurement")
 
 
+@dataclass(frozen=True, slots=True)
+class Node:
+    """A Kubernetes node on which pods can start."""
+
+    pids: Mapping[str, int]
+    """The process of each container of the DaemonSet."""
+    control_socket: Path
+
+
 def measure(args: argparse.Namespace) -> Result:
     """Start a node, wait until pods could start, and read the memory usage after the idle time."""
+
+    def read_idle_usage(node: Node) -> dict[str, Usage]:
+        time.sleep(args.idle)
+        return {name: usage(pid) for name, pid in node.pids.items()}
+
     need_root()
-    with temporary_lab(LAB) as lab, scratch(NAME) as directory:
+    usages = observe_node(LAB, args.python, read_idle_usage)
+    rows = [Row(name, used.rss_mib, "MiB", note=f"PSS {used.own_mib:.3g} MiB") for name, used in usages.items()]
+    return Result(NAME, rows, [Verdict("memory", sum(row.value for row in rows), GOAL_MIB, AT_MOST, "MiB")])
+
+
+def observe_node(lab_name: str, python: str, observe: Callable[[Node], T]) -> T:
+    """Start a node, and call `observe` once pods could start. As on a real node, only `/run` is not on a disk."""
+    with temporary_lab(lab_name) as lab, scratch(lab_name) as directory, scratch(lab_name, TMPFS) as run_directory:
+        (directory / "run").symlink_to(run_directory)
         kernel.add_underlay_switch(namespace(lab.name, SWITCH))
         host = handmade.bare_host(lab.name, handmade.FIRST_NUMBER)
         tls = _create_service_account(directory)
         with _listen(host) as listener, ExitStack() as stack:
             environment = _pod_environment(directory, listener.getsockname()[1])
             processes = {
-                name: stack.enter_context(_run_program(host, directory, name, [args.python, *argv], environment))
+                name: stack.enter_context(_run_program(host, directory, name, [python, *argv], environment))
                 for name, argv in _program_arguments(directory).items()
             }
-            usages = trio.run(_serve_and_measure, listener, tls, directory, processes, args.idle)
-        if usages is None:
-            logs = "; ".join(f"{name}: {last_line(directory / f'{name}.log')}" for name in processes)
-            raise CannotMeasure(f"the node is not ready; {logs}")
-    rows = [Row(name, used.rss_mib, "MiB", note=f"PSS {used.own_mib:.3g} MiB") for name, used in usages.items()]
-    return Result(NAME, rows, [Verdict("memory", sum(row.value for row in rows), GOAL_MIB, AT_MOST, "MiB")])
+            return trio.run(_serve_api_during, listener, tls, partial(_observe_ready, directory, processes, observe))
+
+
+def _observe_ready(
+    directory: Path, processes: Mapping[str, "subprocess.Popen[str]"], observe: Callable[[Node], T]
+) -> T:
+    def is_ready() -> bool:
+        is_running = all(process.poll() is None for process in processes.values())
+        return is_running and (directory / "run/weave/agent-ready").exists()
+
+    try:
+        wait(is_ready, "the node is not ready", READY_DEADLINE_S)
+        pids = {name: process.pid for name, process in processes.items()}
+        observation = observe(Node(pids, directory / "run/weave/weave.sock"))
+        if not is_ready():
+            raise CannotMeasure("the node is no longer ready")  # noqa: TRY301 - gets the logs too
+    except CannotMeasure as exc:
+        logs = "; ".join(f"{name}: {last_line(directory / f'{name}.log')}" for name in processes)
+        raise CannotMeasure(f"{exc}; {logs}") from exc
+    return observation
 
 
 def _create_service_account(directory: Path) -> ssl.SSLContext:
@@ -136,30 +179,19 @@ def _run_program(
         end_process(process)
 
 
-async def _serve_and_measure(
-    listener: socket.socket,
-    tls: ssl.SSLContext,
-    directory: Path,
-    processes: Mapping[str, "subprocess.Popen[str]"],
-    idle_s: float,
-) -> dict[str, Usage] | None:
-    """Run the API server, and return what each process uses after the idle time; None if the node is not ready."""
+async def _serve_api_during(listener: socket.socket, tls: ssl.SSLContext, work: Callable[[], T]) -> T:
+    """Run the API server until `work`, which runs in a thread, has ended."""
     from tests.unit.kube.cluster import FakeCluster
     from tests.unit.kube.server import Server
 
     cluster = FakeCluster(others={path: [] for path in EMPTY_LISTS})
     cluster.add_node(NODE, str(underlay_address(handmade.FIRST_NUMBER)))
     tcp = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
-    ready_file = directory / "run/weave/agent-ready"
     async with trio.open_nursery() as nursery:
         await nursery.start(
             trio.serve_listeners, Server(cluster).serve, [trio.SSLListener(tcp, tls, https_compatible=True)]
         )
-        with trio.move_on_after(READY_DEADLINE_S):
-            while not ready_file.exists():  # noqa: ASYNC110 - another process creates the file
-                await trio.sleep(LOOK_S)
-        await trio.sleep(idle_s)
-        is_ready = ready_file.exists() and all(process.poll() is None for process in processes.values())
-        usages = {name: usage(process.pid) for name, process in processes.items()} if is_ready else None
+        # Captured, because the nursery would wrap an error in an exception group.
+        result = await trio.to_thread.run_sync(outcome.capture, work, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
-    return usages
+    return result.unwrap()

@@ -72,6 +72,14 @@ def cpu_seconds(pid: int) -> float:
     return sum(map(int, after_name[11:15])) / _TICKS
 
 
+def written_bytes(pid: int) -> int:
+    """Return the bytes that a living process and its ended children have written to disks, in whole pages."""
+    try:
+        return _fields(Path(f"/proc/{pid}/io").read_text())["write_bytes"]
+    except OSError as exc:
+        raise CannotMeasure(f"cannot read the I/O counters of process {pid}: {exc.strerror}") from exc
+
+
 def _fields(text: str) -> Mapping[str, int]:
     lines = (line.split() for line in text.splitlines()[1:])
     return {words[0].rstrip(":"): int(words[1]) for words in lines if len(words) > 1}
