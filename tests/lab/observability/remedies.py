@@ -83,6 +83,13 @@ FAULTS = [
     ),
     # the host
     Fault("forwarding-disabled", "h1", "sysctl -w net.ipv4.conf.eth0.forwarding=0", destination=SERVER),
+    Fault(
+        "conntrack-timeout-short",
+        "h1",
+        "sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=20",
+        destination=SERVER,
+        stops_traffic=False,
+    ),
     Fault("veth-mtu-too-small", "h2", f"ip link set {DB_VETH} mtu 1300", protocol="udp"),
     Fault("bridge-port-down", "h2", f"ip link set {DB_VETH} down", suspends_router=True),
     Fault("bridge-port-blocked", "h2", f"bridge link set dev {DB_VETH} state 0", suspends_router=True),

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from ipaddress import ip_network
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -108,6 +109,31 @@ def test_a_redirect_on_the_host_is_not_taken_for_the_server(network: Network) ->
         assert network.problems("web", SERVER, "tcp/80") == [("redirected-by-host", "broken")]
 
 
+def test_a_connection_whose_last_ack_is_dropped_is_broken(network: Network) -> None:
+    with network.changed("h2", rule("input", "tcp dport 80 tcp flags & syn == 0 drop"), NO_TABLE):
+        assert not network.connects(SERVER)
+        assert ("handshake-incomplete", "broken") in network.problems("web", SERVER, "tcp/80")
+
+
+def test_a_stale_record_beside_the_live_one_is_found(network: Network) -> None:
+    with network.changed("h1", "weave dns-add 10.47.255.9 -h db", "weave dns-remove 10.47.255.9 -h db"):
+        assert ("address-unknown", "broken") in network.problems("web", "db", "tcp/80")
+        assert network.problems() == [("dns-record-stale", "doubt")]
+
+
+def test_names_are_resolved_with_the_options_of_the_container(network: Network) -> None:
+    conf = Path("/etc/netns") / namespace(network.net.lab.name, "h1", "web") / "resolv.conf"
+    original = conf.read_text()
+    conf.write_text(f"{original}\noptions use-vc\n")
+    try:
+        assert network.problems("web", "db", "tcp/80") == []
+        with network.changed("web", rule("output", "tcp dport 53 reject with tcp reset"), NO_TABLE):
+            assert network.problems("web", "db", "tcp/80") == [("dns-server-tcp-down", "broken")]
+            assert network.problems() == [("dns-server-tcp-down", "doubt")]
+    finally:
+        conf.write_text(original)
+
+
 def test_a_server_that_filters_large_pings_is_not_broken(network: Network) -> None:
     """The next test leaves a smaller path MTU in the client's route cache, so this test comes first."""
     with network.changed("h2", rule("input", f"ip daddr {SERVER} ip protocol icmp ip length > 500 drop"), NO_TABLE):
@@ -137,6 +163,14 @@ def test_backends_that_filter_the_probes_are_untested_rather_than_broken(shop: N
         with shop.changed("db", rule("input", text), NO_TABLE):
             assert set(shop.problems()) == {("probes-not-allowed", "doubt")}
             assert shop.connects("db")
+
+
+def test_a_missing_arp_reply_is_a_fault_only_if_the_probing_host_can_resolve_the_owner(shop: Network) -> None:
+    drop_requests = rule("input", f"arp operation request arp daddr ip {VIP} drop", "arp")
+    with shop.changed("h1", drop_requests, "nft delete table arp fw"):
+        assert shop.problems("lan", "shop") == [("vip-no-arp-reply", "broken")]
+    with shop.changed("h2", rule("input", f"arp saddr ip {VIP} drop", "arp"), "nft delete table arp fw"):
+        assert shop.problems() == [("vip-arp-not-tested", "doubt")]
 
 
 def test_a_backend_needs_a_return_route_to_an_external_client(shop: Network) -> None:

@@ -133,3 +133,34 @@ DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
     "rules allow nothing",
     remedy="start the container with the options that `weave dns-args` prints",
 )
+DNS_SERVER_ORDER = FindingType(
+    "dns-server-order",
+    "names",
+    BROKEN,
+    "{container} cannot resolve {name}: its nameserver {first} answers that the name does not exist, so the resolver "
+    "does not query {server}",
+    remedy="remove {first} from the container's resolv.conf, or list {server} first and remove `options rotate`",
+)
+DNS_UPSTREAM_REFUSES = FindingType(
+    "dns-upstream-refuses",
+    "names",
+    WARNING,
+    "the upstream DNS server {server} of {host} answers {rcode} for a public name",
+    remedy="unless the network is isolated, allow recursion for this host on that server, or select another file with "
+    "--resolv-conf",
+)
+DNS_RECORD_STALE = FindingType(
+    "dns-record-stale",
+    "names",
+    WARNING,
+    "{name} resolves to {address}, which no container, host or service has",
+    remedy="remove the record with `weave dns-remove`",
+)
+DNS_SERVER_TCP_DOWN = FindingType(
+    "dns-server-tcp-down",
+    "names",
+    BROKEN,
+    "{container} cannot resolve {name}: the lookup needs TCP, and its nameserver {server} does not respond over TCP "
+    "({failure})",
+    remedy="allow tcp/53 in network policy, and in the firewalls of the container and its host",
+)

@@ -18,6 +18,14 @@ CONNTRACK_FULL = FindingType(
     fix_command="sysctl -w net.netfilter.nf_conntrack_max={raised_limit}",
     is_safe_to_fix=True,
 )
+CONNTRACK_TIMEOUT_SHORT = FindingType(
+    "conntrack-timeout-short",
+    "settings",
+    BROKEN,
+    "conntrack on {where} forgets a TCP connection after {seconds} s without traffic, so idle connections through NAT "
+    "or a stateful firewall break",
+    fix_command="sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
+)
 CONTAINERS_MISROUTED = FindingType(
     "containers-misrouted",
     "route",

@@ -295,3 +295,26 @@ LARGE_REPLIES_NOT_TESTED = FindingType(
     remedy="test a download; if it hangs, check the MTU of the path",
     evidence="{evidence}",
 )
+HANDSHAKE_INCOMPLETE = FindingType(
+    "handshake-incomplete",
+    "packets",
+    BROKEN,
+    "{flow}: connections from {source} to {destination} open, but the segments after the SYN are lost",
+    remedy="check for an asymmetric route through a stateful firewall, and route both directions through one gateway",
+    evidence="{stalled} of {sent} probes got a SYN-ACK, but no acknowledgement of their next segment",
+)
+VIP_ARP_NOT_TESTED = FindingType(
+    "vip-arp-not-tested",
+    "packets",
+    WARNING,
+    "{flow}: ARP or NDP for {address} was not tested, because {host} does not get or accept the replies of the "
+    "owner {owner} on {device}",
+    remedy="test from an external machine; if that fails, check the LAN, and the ARP and NDP filters of {owner}",
+)
+VIP_PROBES_NOT_SEEN = FindingType(
+    "vip-probes-not-seen",
+    "packets",
+    WARNING,
+    "{flow}: the backends of {address} were not tested: the probes were answered, but not seen on {owner}",
+    remedy="test from an external machine, and check the NAT rules of {owner}",
+)

@@ -42,6 +42,7 @@ from weave.features.diagnosis.conclusion import (
 from weave.features.diagnosis.facts import ArpReplies, ComparedRouterSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
+from weave.features.diagnosis.findings.names import stale_record_findings
 from weave.features.diagnosis.findings.network import denial_findings, summarise_mesh_size, unique_peer_display_names
 from weave.features.diagnosis.findings.underlay import (
     default_route_findings,
@@ -165,7 +166,7 @@ class Checker:
             resolved = await self._resolve_external_name(status, source, destination)
             if isinstance(resolved, CheckResult):
                 return resolved
-            pairs = [resolved]
+            pairs = resolved
         pairs = [
             (
                 src,
@@ -307,10 +308,11 @@ class Checker:
     async def _find_local_problems(self, status: RouterStatus, *, is_initiator: bool) -> list[Finding]:
         """Return this host's findings. If `weave check` ran here (`is_initiator`), also probe service IPs and VIPs."""
         servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
-        checked, probed = await gather(
+        checked, resolved, probed = await gather(
             lambda job: job(),
             [
                 partial(self._host_checker.check_host, status, is_initiator=is_initiator),
+                partial(self._paths.check_local_resolvers, status),
                 partial(
                     probe_vips_and_egress_ips,
                     status,
@@ -322,7 +324,8 @@ class Checker:
         for finding in self._components.findings():
             if finding.host or is_initiator:
                 checked.append(replace(finding, host=finding.host and host))
-        return [*checked, *probed]
+        service_ips = {str(server.address) for server in self._components.virtual_servers()}
+        return [*checked, *resolved, *probed, *stale_record_findings(status, service_ips)]
 
     async def _report_detached_containers(self, args: Sequence[str]) -> CheckResult | None:
         """Return a report on the containers in `args` that have lost their weave interface; None if there are none."""
@@ -338,17 +341,17 @@ class Checker:
 
     async def _resolve_external_name(
         self, status: RouterStatus, source: str, name: str
-    ) -> tuple[TraceEndpoint, TraceEndpoint] | CheckResult:
+    ) -> list[tuple[TraceEndpoint, TraceEndpoint]] | CheckResult:
         """Resolve an external DNS name with the resolver that `source` uses.
 
-        Return the source and the destination of the path to check, or a report of why the name does not resolve.
+        Return the source and the destination for each address, or a report of why the name does not resolve.
         """
         src, _ = find_endpoints(status, source, str(EXTERNAL[4]))
         if src.is_host or not src.is_local:
             find_endpoints(status, source, name)  # raises an error that explains what is wrong with the name
         steps, addresses = await self._paths.resolve_name(status, src, name)
         if addresses:
-            return src, endpoint_at(status, addresses[0], name)
+            return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
         host = status.nickname
         causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
         return CheckResult(causes, [host])

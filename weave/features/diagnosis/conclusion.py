@@ -227,7 +227,8 @@ def is_path_working(path: PathResult) -> bool:
     answered = {probes.protocol_and_port for probes in deciding if probes.is_answered}
     if answered and answered.issuperset(path.expected_open_flows):
         return True
-    has_fault = any(step.is_broken or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in path.trace.all_steps())
+    steps = [step for step in path.trace.all_steps() if not step.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
+    has_fault = any(step.is_broken or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in steps)
     return len(deciding) >= max(1, len(path.expected_open_flows)) and not failed_flows(path) and not has_fault
 
 
@@ -285,7 +286,7 @@ def _dns_and_quality_findings(path: PathResult, causes: Sequence[Finding]) -> It
 
 def _likeliest_cause(causes: Sequence[Finding]) -> Finding | None:
     """Return the first error, or else the first warning that is about a link or a fixable suspect."""
-    errors = [cause for cause in causes if cause.is_broken]
+    errors = [cause for cause in causes if cause.is_broken and not cause.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
     suspects = [cause for cause in causes if cause.subject == LINK or (cause.subject in SUSPECTS and cause.command)]
     return next(iter(errors or suspects), None)
 
@@ -346,4 +347,6 @@ def _is_tested_by_probes(step: Finding, path: PathResult) -> bool:
     if step.has_code(*MTU_FAULTS):
         return any(test.subject == SIZE for test in path.dns_and_quality_findings)
     # The kernel completes handshakes for a blocked server, and a reply does not show the source address after SNAT.
-    return not step.has_code(codes.SERVER_NOT_ACCEPTING, codes.SERVER_NOT_READING, codes.EGRESS_FOREIGN_SNAT)
+    return not step.has_code(
+        codes.SERVER_NOT_ACCEPTING, codes.SERVER_NOT_READING, codes.EGRESS_FOREIGN_SNAT, codes.CONNTRACK_TIMEOUT_SHORT
+    )

@@ -9,6 +9,7 @@ from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 
 FIRST_EPHEMERAL_PORT = 32768
 """The start of Linux's default `ip_local_port_range`."""
+TCP_IDLE_TIMEOUT = "netfilter.nf_conntrack_tcp_timeout_established"
 STUCK_CONNECTIONS = 2
 STUCK_BYTES = 100_000
 """The receive queue size at which a UDP socket may be stuck: half the default receive buffer."""
@@ -86,6 +87,8 @@ class NetnsPathFacts:
     neighbours: tuple[PermanentNeighbour, ...] = ()
     default_ttl: int = 0
     """The default TTL of IPv4 packets; 0 if unknown."""
+    tcp_idle_timeout_s: int = 0
+    """The conntrack timeout of established TCP connections; 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +207,18 @@ class ArpReplies:
     macs: tuple[str, ...]
     proxy_macs: tuple[str, ...] = ()
     """The MACs on the same LAN that answer ARP requests for an address that no machine has."""
+
+
+@dataclass(frozen=True, slots=True)
+class VipNeighbours:
+    """The MACs that answer on one interface for a VIP, and for the underlay IP of the VIP's owner."""
+
+    vip: IPAddress
+    device: str
+    vip_macs: frozenset[str] = frozenset()
+    owner_macs: frozenset[str] = frozenset()
+    is_lan_resolvable: bool = False
+    """The owner answers for its own IP, or shares the link with another host that does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,14 +23,14 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports
-from weave.features.diagnosis.findings.names import dns_resolution_steps, expand_search_list, resolver_file_steps
+from weave.features.diagnosis.findings.names import dns_resolution_steps, resolver_file_steps
 from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import DirectionTrace, PathResult, ProbeResult, Trace
-from weave.features.diagnosis.status import RouterStatus
+from weave.features.diagnosis.status import Endpoint, RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, name_variants
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, name_variants, named_endpoint_at
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import Tracer
@@ -47,6 +47,16 @@ MAX_PROBES = 16
 """The number of flows that are probed at a time. A lost probe occupies its slot until the timeout."""
 MAX_SERVICES = 4
 """The maximum number of ports that are probed."""
+MAX_RESOLVERS = 32
+"""The maximum number of containers per host in which plain `weave check` resolves a name."""
+RESOLVER_FAULTS = (
+    codes.DNS_SERVER_DOWN,
+    codes.DNS_SERVER_TCP_DOWN,
+    codes.DNS_SERVER_ORDER,
+    codes.DNS_FIRST_SERVER_DOWN,
+    codes.DNS_DISABLED,
+)
+"""The faults that affect every weave name that a container resolves."""
 
 
 class PathChecker:
@@ -211,6 +221,30 @@ class PathChecker:
         probed, resolved = await gather(lambda job: job(), [probe, resolve])
         return packets, [*probed, *resolved]
 
+    async def check_local_resolvers(self, status: RouterStatus) -> list[Finding]:
+        """Resolve a weave name in each local container that lists weave DNS, and return the faults.
+
+        Skip containers that may not query weave DNS: network policy or subnet isolation may be intended.
+        """
+        weave_dns = {*map(str, status.bridge.ips), *(status.dns.shared_ips if status.dns else ())}
+
+        async def check(endpoint: Endpoint) -> list[Finding]:
+            src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
+            name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
+            if not name or not any(ip in (src.network or ()) for ip in status.bridge.ips):
+                return []
+            if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
+                return []
+            with suppress(WeaveError):  # the container has been detached in the meantime
+                steps, _ = await self.resolve_name(status, src, name, src)
+                self._reader.namespace_of(src)
+                return [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
+            return []
+
+        local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
+        containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
+        return [finding for findings in await gather(check, containers) for finding in findings]
+
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
         decoded, status = messages.decode_request(request), self._status()
@@ -245,10 +279,7 @@ class PathChecker:
             ]
         responses = await gather(
             lambda server: self._reader.run_in_endpoint_netns(
-                src,
-                partial(
-                    names.query_nameserver, server, expand_search_list(files.resolv_conf, name), src.address.version
-                ),
+                src, partial(names.resolve_as_client, server, files.resolv_conf, name, src.address.version)
             ),
             files.resolv_conf.servers,
         )
@@ -269,7 +300,10 @@ class PathChecker:
             tcp_blocked=await _find_servers_without_tcp(upstream, name, src.address.version) if has_servfail else (),
             denial=await self._tracer.policy.find_dns_denial(status, src),
         )
-        return steps, [ip_address(text) for response in responses for text in response.addresses]
+        if any(step.has_code(codes.DNS_SERVER_ORDER) for step in steps):
+            return steps, []
+        answer = next((response.addresses for response in responses if response.addresses), ())
+        return steps, [*map(ip_address, answer)]
 
 
 async def _find_servers_without_tcp(servers: Sequence[str], name: str, version: int) -> list[str]:

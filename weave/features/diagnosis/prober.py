@@ -30,12 +30,13 @@ from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.conclusion import QUALITY
 from weave.features.diagnosis.facts import ProbeBurstResult
-from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip
+from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, peer_underlay_ips
 from weave.features.diagnosis.findings.packets import (
     ANSWERED,
     ANSWERS,
     REFUSED,
     SIZE,
+    confirm_vip_fault,
     dnat_verdict,
     evaluate_probes,
     explain_lan_probes,
@@ -47,6 +48,7 @@ from weave.features.diagnosis.gather.bursts import HEADERS, EchoBurst
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter
 from weave.features.diagnosis.gather.probes import Probe, ProbeOutcome, are_large_segments_answered, open_probes
 from weave.features.diagnosis.gather.process import run_command
+from weave.features.diagnosis.gather.underlay import resolve_vip_and_owner
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
 from weave.features.diagnosis.status import RouterStatus, parse_endpoint
 from weave.features.diagnosis.trace.endpoints import (
@@ -55,6 +57,7 @@ from weave.features.diagnosis.trace.endpoints import (
     endpoint_at,
     find_bridge_endpoint,
     is_external,
+    underlay_ip_of,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.messages import decode_address, decode_hop, encode_hop_counters
@@ -376,17 +379,23 @@ class ContainerProber:
         )
         if _find_dnat_target([outcome.five_tuple for outcome in outcomes]) is not None:
             return None
-        if not hops[0].probe_count and not kernel.is_neighbour_unresolved(route.gateway or dst.address):
-            return None  # this host's own firewall or NAT kept the probes from the LAN
+        if not hops[0].probe_count and (route.gateway or not kernel.is_neighbour_unresolved(dst.address)):
+            return None  # this host's own firewall, NAT or dead gateway kept the probes from the LAN
         hops = [replace(hops[0], host=host), *hops[1:][-1:]]
         packets = _summarise_probes(flow, (host, dst.display_name), outcomes, hops, ingress.host)
         size = min(outcome.mss for outcome in outcomes)
         if fault := explain_lan_probes(
             packets, dst.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay
         ):
+            if ingress.is_host and not is_overlay:
+                neighbours = await trio.to_thread.run_sync(
+                    resolve_vip_and_owner, dst.address, underlay_ip_of(status, ingress), peer_underlay_ips(status)
+                )
+                fault = confirm_vip_fault(fault, flow.display_name, host, ingress.host, neighbours)
             packets = replace(packets, verdict=fault)
         elif (
             size
+            and packets.answered_count
             and flow.includes_dns_lookup
             and not is_overlay
             and await trio.to_thread.run_sync(
@@ -508,9 +517,11 @@ async def _send_probes(attempts: Sequence[Probe], padding: int) -> list[ProbeOut
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired."""
 
     async def send(attempt: Probe) -> ProbeOutcome:
-        with trio.move_on_after(TIMEOUT_S):
-            return await attempt.send(padding)
-        return ProbeOutcome(five_tuple=attempt.five_tuple())
+        with trio.move_on_after(TIMEOUT_S) as scope:
+            outcome = await attempt.send(padding)
+        if scope.cancelled_caught:
+            return ProbeOutcome(five_tuple=attempt.five_tuple())
+        return await attempt.confirm_handshake(outcome)
 
     return await gather(send, attempts)
 

@@ -34,6 +34,7 @@ INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_I
 """The faults that apply only to the sender of the probes, and that weave enforces on purpose."""
 ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_MAY_DROP)
 """The firewall rules that drop the probes, but may accept real clients."""
+INCONCLUSIVE = (codes.VIP_ARP_NOT_TESTED, codes.VIP_PROBES_NOT_SEEN)
 STOPPED_IN_SENDER = (codes.PROBES_LOST_IN_SENDER, codes.PROBES_NOT_SENT, codes.PROBES_REJECTED_IN_SENDER)
 
 Check = Callable[[TraceEndpoint, TraceEndpoint, Flow], Awaitable[CheckResult]]
@@ -76,16 +77,18 @@ async def probe_vips_and_egress_ips(
 
 
 def find_first_path_fault(result: CheckResult, target: str) -> list[Finding]:
-    """Return a path's first fault, skipping intended blocks. Skip VIPs without an owner too: routers report them."""
+    """Return a path's first fault, skipping intended blocks. Also skip the faults that the hosts report themselves."""
     is_complete = all(finding.subject != "router" for finding in result.findings)  # a silent router may hide a denial
     for fault in result.errors:
-        if fault.has_code(*INTENDED_BLOCKS, codes.VIP_OWNERLESS):
+        if fault.has_code(*INTENDED_BLOCKS, codes.VIP_OWNERLESS, codes.CONNTRACK_TIMEOUT_SHORT):
             continue
         if fault.has_code(*ALLOW_LISTS) or (fault.subject in ("firewall", PACKETS) and _is_dropped_at_source(result)):
             return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_cause(fault)]
         severity: Severity = BROKEN if is_complete else WARNING
         symptom = Finding(fault.code, severity, fault.subject, f"{target} does not work", host=fault.host)
         return [symptom.with_cause(fault)]
+    if untested := [finding for finding in result.findings if finding.has_code(*INCONCLUSIVE)]:
+        return untested[:1]
     rules = [rule for rule in result.findings if rule.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC)]
     return [codes.PROBES_NOT_ALLOWED.finding(rule.host, target=target).with_cause(rule) for rule in rules[:1]]
 

@@ -11,7 +11,7 @@ from tests.unit.api.fake import report
 from weave.addresses import ip_interface
 from weave.api.report import VXLAN_FAILED
 from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
-from weave.features.diagnosis.findings.host import host_findings, peer_underlay_ips
+from weave.features.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_underlay_ips
 from weave.features.diagnosis.findings.offline import (
     router_down_finding,
     status_without_router,
@@ -240,3 +240,11 @@ def test_a_stateful_firewall_passes_a_sleeve_that_this_host_has_opened(rtt_ms: f
     chain = FirewallChain("inet", "fw", "x", ([established, {"accept": None}],), "input", policy="drop")
     flows = tunnel_flows(link, H2, RouteLookup("eth0"), 6783, 6784)
     assert len(list(firewall_findings(ListedRuleset({("inet", "fw", "x"): chain}), flows))) == count
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "uses_nat", "severities"),
+    [(10, True, ["broken"]), (10, False, ["doubt"]), (120, True, ["doubt"]), (600, True, []), (0, True, [])],
+)
+def test_a_short_conntrack_timeout_breaks_nat(timeout_s: int, uses_nat: bool, severities: list[str]) -> None:
+    assert [finding.severity for finding in idle_timeout_findings(timeout_s, "h1", uses_nat=uses_nat)] == severities

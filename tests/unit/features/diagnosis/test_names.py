@@ -16,6 +16,8 @@ from weave.features.diagnosis.findings.names import (
     expand_search_list,
     parse_resolv_conf,
     untrusted_resolver_steps,
+    upstream_findings,
+    uses_dns,
 )
 from weave.features.diagnosis.gather import names
 from weave.features.diagnosis.status import parse_status
@@ -31,7 +33,7 @@ CONF = parse_resolv_conf(TEXT)
 
 
 def test_a_resolv_conf_is_read_as_the_resolver_does() -> None:
-    assert ResolvConf((WEAVE_DNS, "192.0.2.53"), ("weave.local", "example.org"), 2) == CONF
+    assert ResolvConf((WEAVE_DNS, "192.0.2.53"), ("weave.local", "example.org"), 2, frozenset({"edns0"})) == CONF
     assert parse_resolv_conf("nameserver\nnonsense") == ResolvConf()
 
 
@@ -191,3 +193,35 @@ def test_an_external_name_depends_on_the_upstream_server() -> None:
 )
 def test_domain_name_rules_need_a_trusted_nameserver(conf: ResolvConf, is_reported: bool) -> None:
     assert bool(untrusted_resolver_steps(parse_status(report()), "web", conf)) == is_reported
+
+
+DENIED = DnsResponse("192.0.2.53", "db.", failure="SERVFAIL", denied_names=(FOUND.name,))
+
+
+@pytest.mark.parametrize(
+    ("options", "responses", "code"),
+    [
+        ("", [DENIED, FOUND], "dns-server-order"),
+        ("", [FOUND, DENIED], "dns-ok"),
+        ("rotate", [FOUND, DENIED], "dns-server-order"),
+        ("rotate", [FOUND, DnsResponse("192.0.2.53", FOUND.name, ("203.0.113.7",))], "dns-wrong-answer"),
+    ],
+)
+def test_the_first_answer_is_final(options: str, responses: list[DnsResponse], code: str) -> None:
+    conf = parse_resolv_conf(f"{TEXT}options {options}")
+    [step] = dns_resolution_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    assert step.code == code
+
+
+@pytest.mark.parametrize(
+    ("sources", "is_used"),
+    [("files # dns", False), ("files [NOTFOUND=return] dns", False), ("files mdns4 [NOTFOUND=return] dns", True)],
+)
+def test_nsswitch_can_end_a_lookup_before_dns(sources: str, is_used: bool) -> None:
+    assert uses_dns(f"hosts: {sources}") == is_used
+
+
+def test_a_refusing_upstream_server_is_reported_unless_another_one_resolves() -> None:
+    refusing = DnsResponse("192.0.2.53", "example.com.", failure="REFUSED")
+    assert [finding.code for finding in upstream_findings("h1", [refusing])] == ["dns-upstream-refuses"]
+    assert not list(upstream_findings("h1", [refusing, FOUND]))

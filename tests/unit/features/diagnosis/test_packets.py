@@ -8,8 +8,10 @@ from unittest.mock import patch
 
 import pytest
 
+from weave.api import codes
 from weave.api.check import HopKind
-from weave.features.diagnosis.findings.packets import evaluate_probes, explain_lan_probes
+from weave.features.diagnosis.facts import VipNeighbours
+from weave.features.diagnosis.findings.packets import confirm_vip_fault, evaluate_probes, explain_lan_probes
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter, parse_probe_id
 from weave.features.diagnosis.gather.probes import build_echo_request
 from weave.features.diagnosis.path_check import recently_used_flows
@@ -237,3 +239,28 @@ def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
     total = sum(int.from_bytes(request[at : at + 2]) for at in range(0, len(request), 2))
     assert (total & 0xFFFF) + (total >> 16) == 0xFFFF
     assert parse_probe_id(frame("10.32.0.1", "10.40.0.1", request, 1), ProbeFilter("icmp", A, B, (7,))) == (7, False)
+
+
+@pytest.mark.parametrize(("stalled", "severity"), [(3, "broken"), (2, "broken"), (1, "doubt")])
+def test_a_syn_ack_alone_is_no_working_connection(stalled: int, severity: str) -> None:
+    outcomes = ["stalled"] * stalled + ["answered"] * (3 - stalled)
+    verdict = evaluate_probes("tcp/80", ENDS, outcomes, None, hops(4, 4), "h2")
+    assert (verdict.code, verdict.severity) == ("handshake-incomplete", severity)
+
+
+@pytest.mark.parametrize(
+    ("is_answered", "vip_macs", "owner_macs", "code"),
+    [
+        (False, "", "a", "vip-no-arp-reply"),
+        (False, "", "", "vip-arp-not-tested"),
+        (False, "a", "a", "vip-arp-not-tested"),
+        (True, "b", "a", "vip-answered-by-other"),
+        (True, "a", "a", "vip-probes-not-seen"),
+        (True, "b", "", "vip-probes-not-seen"),
+    ],
+)
+def test_a_vip_fault_needs_evidence_from_the_lan(is_answered: bool, vip_macs: str, owner_macs: str, code: str) -> None:
+    kind = codes.VIP_ANSWERED_BY_OTHER if is_answered else codes.VIP_NO_ARP_REPLY
+    fault = kind.finding(flow="tcp/80", host="h1", address=A, owner="h2")
+    neighbours = VipNeighbours(A, "eth0", frozenset(vip_macs), frozenset(owner_macs), bool(owner_macs))
+    assert confirm_vip_fault(fault, "tcp/80", "h1", "h2", neighbours).code == code

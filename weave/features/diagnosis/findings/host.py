@@ -8,7 +8,14 @@ from weave.addresses import IPAddress, int_to_address, ip_address
 from weave.api import codes
 from weave.api.findings import BROKEN, NOTE, WARNING, Finding
 from weave.api.report import PLAIN, LinkCode
-from weave.features.diagnosis.facts import BridgePort, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
+from weave.features.diagnosis.facts import (
+    TCP_IDLE_TIMEOUT,
+    BridgePort,
+    HostFacts,
+    HostNetnsFacts,
+    ProcessFacts,
+    RouteLookup,
+)
 from weave.features.diagnosis.firewall import explanation
 from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_ping_limit
 from weave.features.diagnosis.firewall.required_flows import (
@@ -23,6 +30,8 @@ from weave.features.diagnosis.status import Link, RouterStatus
 MAX_USAGE = 0.9
 FULL_USAGE = 0.99
 """The usage of the conntrack table from which new connections are dropped in practice. Less is only a warning."""
+BROKEN_IDLE_TIMEOUT_S, SHORT_IDLE_TIMEOUT_S = 60, 300
+"""The conntrack timeouts below which even connections with keepalives break, and below which connection pools do."""
 FULL_FREE_BYTES = 1 << 20
 """The free disk space below which writes to the state file begin to fail."""
 MIN_FREE_BYTES = 16 << 20
@@ -57,6 +66,11 @@ def host_findings(status: RouterStatus, facts: HostFacts, *, vxlan_port: int, is
     ]
     for finding in (
         *_sysctl_findings(facts, routes_ipv4=is_gateway and 4 in versions),
+        *idle_timeout_findings(
+            int(facts.network.sysctls.get(TCP_IDLE_TIMEOUT, 0)),
+            "this host",
+            uses_nat=is_gateway or host in status.vip_owners.values(),
+        ),
         *firewall_findings(facts.network.rules, flows),
         *_ping_limit_findings(status, facts),
         *_route_findings(status, facts),
@@ -74,6 +88,16 @@ def forwarding_findings(network: HostNetnsFacts, version: int) -> list[Finding]:
         for name, value in network.sysctls.items()
         if value == "0" and name.startswith(f"ipv{version}.") and "forward" in name
     ][:1]
+
+
+def idle_timeout_findings(timeout_s: int, where: str, *, uses_nat: bool) -> list[Finding]:
+    """Return a finding if conntrack expires established TCP connections early. No probe idles long enough to notice."""
+    if not 0 < timeout_s < SHORT_IDLE_TIMEOUT_S:
+        return []
+    is_broken = uses_nat and timeout_s < BROKEN_IDLE_TIMEOUT_S
+    return [
+        codes.CONNTRACK_TIMEOUT_SHORT.finding(severity=BROKEN if is_broken else WARNING, where=where, seconds=timeout_s)
+    ]
 
 
 def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding]:

@@ -19,6 +19,7 @@ SLOW_UPSTREAM_S = 1.0
 UPSTREAM_FIX = "correct the host's /etc/resolv.conf, or select another file with --resolv-conf"
 DNS_ARGS_FIX = "start the container with the options that `weave dns-args` prints"
 
+REFUSALS = ("REFUSED", "SERVFAIL")
 SLOW_S = 0.7
 """The threshold for a slow response to a container. Such a response delays every new connection noticeably."""
 MAX_SERVERS = 3
@@ -32,6 +33,8 @@ class ResolvConf:
     servers: tuple[str, ...] = ()
     search: tuple[str, ...] = ()
     ndots: int = DEFAULT_NDOTS
+    options: frozenset[str] = frozenset()
+    """The options without a value, such as `rotate`, `use-vc` and `edns0`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +63,10 @@ class DnsResponse:
     """The query was not sent, because the client has no route to the server."""
     is_truncated: bool = False
     """The answer does not fit into a UDP response (TC bit)."""
+    is_tcp: bool = False
+    """The query needed TCP, because of a truncated response or `options use-vc`."""
+    denied_names: tuple[str, ...] = ()
+    """The names of the search list for which the server answered that they have no address."""
 
 
 def parse_resolv_conf(text: str) -> ResolvConf:
@@ -68,22 +75,25 @@ def parse_resolv_conf(text: str) -> ResolvConf:
     search = next((tokens[1:] for tokens in reversed(lines) if tokens[:1] in (["search"], ["domain"])), [])
     options = [token for tokens in lines if tokens[:1] == ["options"] for token in tokens[1:]]
     ndots = next(
-        (token[6:] for token in options if token.startswith("ndots:") and token[6:].isdecimal()), DEFAULT_NDOTS
+        (token[6:] for token in reversed(options) if token.startswith("ndots:") and token[6:].isdecimal()),
+        DEFAULT_NDOTS,
     )
-    return ResolvConf(name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots))
+    flags = frozenset(token for token in options if ":" not in token)
+    return ResolvConf(name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags)
 
 
 def parse_hosts_file(text: str, names: Collection[str]) -> tuple[str, ...]:
     """Return the addresses for these names in a hosts(5) file."""
     normalised = {name.lower().rstrip(".") for name in names}
     rows = [line.partition("#")[0].lower().split() for line in text.splitlines()]
-    return tuple(dict.fromkeys(row[0] for row in rows if normalised & set(row[1:])))
+    return tuple(dict.fromkeys(row[0] for row in rows if normalised & set(row[1:]) and is_address(row[0])))
 
 
 def uses_dns(nsswitch: str) -> bool:
     """Return whether an nsswitch.conf(5) enables DNS. DNS is enabled by default."""
-    row = next((line.split()[1:] for line in nsswitch.splitlines() if line.strip().startswith("hosts:")), None)
-    return row is None or bool({"dns", "resolve"} & set(row))
+    lines = [line.partition("#")[0].lower().replace(":", ": ").split() for line in nsswitch.splitlines()]
+    sources = next((" ".join(tokens[1:]) for tokens in lines if tokens[:1] == ["hosts:"]), "dns")
+    return bool({"dns", "resolve"} & set(sources.partition("files [notfound=return]")[0].split()))
 
 
 def resolver_file_steps(
@@ -146,12 +156,21 @@ def dns_resolution_steps(
     if not conf.servers:
         return [codes.DNS_NO_NAMESERVER.finding(container=display_name)]
     failed = [response for response in responses if response.failure not in ("", "NXDOMAIN")]
+    severity: Severity = BROKEN if is_requested else WARNING
     if (answer := next((response for response in responses if response.addresses), None)) is not None:
+        # A negative answer is final: the resolver asks the next nameserver only after an error or a timeout.
+        asked = responses if "rotate" in conf.options else responses[: responses.index(answer) + 1]
+        if denier := next((response for response in asked if answer.name in response.denied_names), None):
+            return [
+                codes.DNS_SERVER_ORDER.finding(
+                    severity=severity, container=display_name, name=name, first=denier.server, server=answer.server
+                )
+            ]
+        wrong = next((response for response in asked if set(response.addresses) - set(known)), answer)
         return [
             *_slow_lookup_steps(display_name, responses, failed, answer),
-            *_compare_answer(display_name, name, answer, known),
+            *_compare_answer(display_name, name, wrong, known),
         ]
-    severity: Severity = BROKEN if is_requested else WARNING
     is_foreign = not set(conf.servers) & set(weave_dns)
     expected = ", ".join(weave_dns) or "disabled on this host"
     if failed and is_foreign:
@@ -199,6 +218,10 @@ def _weave_dns_failure(
         return codes.DNS_QUERY_DENIED.finding(
             container=display_name, name=name, cause=denial.cause, remedy=denial.remedy
         )
+    if response.is_tcp and response.failure not in REFUSALS:
+        return codes.DNS_SERVER_TCP_DOWN.finding(
+            container=display_name, name=name, server=response.server, failure=response.failure
+        )
     if upstream:
         return codes.DNS_UPSTREAM_FAILED.finding(container=display_name, name=name, upstream=", ".join(upstream))
     if response.is_unroutable:
@@ -238,8 +261,14 @@ def untrusted_resolver_steps(status: RouterStatus, display_name: str, conf: Reso
 
 
 def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[Finding]:
-    """Yield a finding for each upstream DNS server that is down or slow."""
-    dead = [response.server for response in responses if response.failure]
+    """Yield a finding for each upstream DNS server that is down or slow, or if none resolves public names."""
+    dead = [response.server for response in responses if response.failure not in ("", *REFUSALS)]
+    if not any(response.failure == "" for response in responses):
+        yield from (
+            codes.DNS_UPSTREAM_REFUSES.finding(host, server=response.server, host=host, rcode=response.failure)
+            for response in responses
+            if response.failure in REFUSALS
+        )
     if dead:
         what = "external names do not resolve" if len(dead) == len(responses) else "some lookups take seconds"
         yield codes.DNS_UPSTREAM_DOWN.finding(
@@ -252,6 +281,16 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
     for response in responses:
         if not response.failure and response.duration_s >= SLOW_UPSTREAM_S:
             yield codes.DNS_UPSTREAM_SLOW.finding(host, server=response.server, host=host, seconds=response.duration_s)
+
+
+def stale_record_findings(status: RouterStatus, service_ips: Collection[str]) -> Iterator[Finding]:
+    """Yield a warning for each record of this host whose address is unused, beside a record whose address is in use."""
+    used = {*service_ips, *(ip for endpoint in status.endpoints for ip in endpoint.ips)}
+    live_names = {record.hostname for record in status.dns_records if record.ip in used}
+    for record in status.dns_records:
+        is_suspect = record.peer == status.name and record.hostname in live_names and record.ip not in used
+        if is_suspect and any(ip_address(record.ip) in ipam.range for ipam in status.allocators):
+            yield codes.DNS_RECORD_STALE.finding(status.nickname, name=record.hostname.rstrip("."), address=record.ip)
 
 
 def _compare_answer(display_name: str, name: str, response: DnsResponse, known: Collection[str]) -> list[Finding]:

@@ -12,6 +12,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import BROKEN, WARNING, Finding
+from weave.features.diagnosis.facts import VipNeighbours
 from weave.features.diagnosis.findings.quality import format_milliseconds
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
 from weave.features.diagnosis.status import RouterStatus
@@ -19,6 +20,8 @@ from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
 
 ANSWERED, REFUSED, UNROUTABLE = "answered", "refused", "no route"
 """The outcomes of a probe that are evaluated. Any other outcome is an error message, or empty without a reply."""
+STALLED = "stalled"
+"""The outcome of a TCP probe that got a SYN-ACK, but no acknowledgement of its next segment."""
 ANSWERS = frozenset({ANSWERED, REFUSED})
 """The outcomes that prove that a probe reached the destination."""
 
@@ -51,6 +54,15 @@ def evaluate_probes(
         return codes.PROBES_REJECTED_IN_SENDER.finding(flow=flow, source=source)
     if REFUSED in outcomes and expects_server:
         return codes.CONNECTION_REFUSED.finding(flow=flow, destination=destination)
+    if stalled := outcomes.count(STALLED):
+        return codes.HANDSHAKE_INCOMPLETE.finding(
+            severity=BROKEN if stalled > 1 or not answered else WARNING,
+            flow=flow,
+            source=source,
+            destination=destination,
+            stalled=stalled,
+            sent=sent,
+        )
     if answered == sent:
         note = ", which refused the connections" if REFUSED in outcomes else ""
         if not note and (proxy := next((hop for hop in hops if hop.capture_point == HTTP_PROXY_PORT), None)):
@@ -104,6 +116,22 @@ def explain_lan_probes(packets: ProbeResult, address: IPAddress, owner: str, *, 
     if is_overlay and not packets.answered_count:
         return codes.NOT_AN_EXTERNAL_IP.finding(flow=flow, address=address)
     return None
+
+
+def confirm_vip_fault(fault: Finding, flow: str, host: str, owner: str, neighbours: VipNeighbours) -> Finding:
+    """Return a fault of `explain_lan_probes` if the MACs on the LAN confirm it; otherwise a warning.
+
+    A host that cannot resolve the owner's own address proves nothing about the VIP. Neither does an empty capture.
+    """
+    address = neighbours.vip
+    if fault.has_code(codes.VIP_NO_ARP_REPLY) and (neighbours.vip_macs or not neighbours.is_lan_resolvable):
+        return codes.VIP_ARP_NOT_TESTED.finding(
+            flow=flow, address=address, host=host, owner=owner, device=neighbours.device
+        )
+    is_foreign = neighbours.owner_macs and neighbours.vip_macs - neighbours.owner_macs
+    if fault.has_code(codes.VIP_ANSWERED_BY_OTHER) and not is_foreign:
+        return codes.VIP_PROBES_NOT_SEEN.finding(flow=flow, address=address, owner=owner)
+    return fault
 
 
 def dnat_verdict(

@@ -12,6 +12,7 @@ from pathlib import Path
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.facts import (
+    TCP_IDLE_TIMEOUT,
     BridgePort,
     HostNetnsFacts,
     InterfaceState,
@@ -33,7 +34,7 @@ from weave.net.host import inspection
 from weave.netlink import conntrack, messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
-from weave.netlink.replies import NetworkDevice, read_neighbour, read_route
+from weave.netlink.replies import Neighbour, NetworkDevice, read_neighbour, read_route
 from weave.nft.runner import strip_warnings
 from weave.system.proc_net import parse_socket_address
 
@@ -48,6 +49,7 @@ HOST_SETTINGS = (
     "bridge.bridge-nf-call-ip6tables",
     "netfilter.nf_conntrack_count",
     "netfilter.nf_conntrack_max",
+    TCP_IDLE_TIMEOUT,
 )
 PROTOCOLS = {"tcp": 6, "udp": 17}
 _IP_MTU = 14
@@ -75,6 +77,7 @@ def read_namespace_state(
             read_listeners() if reads_sockets else (),
             permanent_neighbours(netlink),
             int(read_text(_SETTINGS / "ipv4/ip_default_ttl") or 0),
+            int(read_sysctls([TCP_IDLE_TIMEOUT]).get(TCP_IDLE_TIMEOUT, 0)),
         )
 
 
@@ -213,15 +216,24 @@ def is_neighbour_unresolved(address: IPAddress) -> bool:
         return any(entry is not None and entry.address == address and not entry.mac for entry in entries)
 
 
+def neighbours_on(netlink: Netlink, ifindex: int) -> list[Neighbour]:
+    """Return the neighbour entries of one interface."""
+    return [entry for entry in _list_neighbours(netlink) if entry.device == ifindex]
+
+
+def _list_neighbours(netlink: Netlink) -> list[Neighbour]:
+    bodies = [body for version in (4, 6) for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")]
+    return [entry for entry in map(read_neighbour, bodies) if entry is not None]
+
+
 def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
     """Return the permanent neighbour entries that the router did not add."""
-    bodies = [body for version in (4, 6) for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")]
-    entrys = [
+    entries = [
         entry
-        for entry in map(read_neighbour, bodies)
-        if entry is not None and entry.state & NUD_PERMANENT and entry.protocol != messages.PROTOCOL
+        for entry in _list_neighbours(netlink)
+        if entry.state & NUD_PERMANENT and entry.protocol != messages.PROTOCOL
     ]
-    return tuple(PermanentNeighbour(device_name(netlink, entry.device), entry.address, entry.mac) for entry in entrys)
+    return tuple(PermanentNeighbour(device_name(netlink, entry.device), entry.address, entry.mac) for entry in entries)
 
 
 def read_interface_state(interface: str, *, reads_sockets: bool = False) -> InterfaceState | None:

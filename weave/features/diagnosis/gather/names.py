@@ -4,7 +4,7 @@ import errno
 import os
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -12,7 +12,9 @@ from pathlib import Path
 from weave.addresses import ip_address
 from weave.features.diagnosis.findings.names import (
     DnsResponse,
+    ResolvConf,
     ResolverFiles,
+    expand_search_list,
     parse_hosts_file,
     parse_resolv_conf,
     uses_dns,
@@ -23,6 +25,8 @@ TIMEOUT_S, AFTER_SERVFAIL_S = 5.0, 0.5
 """The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a SERVFAIL."""
 TCP_FALLBACK_S = 1.5
 """The timeout for each step of the test of DNS over TCP. It allows for one retransmitted SYN."""
+EDNS_BYTES = 1200
+"""The UDP payload size that glibc advertises."""
 NAMED = Path("/run/netns")
 ETC_NETNS = Path("/etc/netns")
 """The directory of per-namespace configuration files, such as NAME/resolv.conf (ip-netns(8))."""
@@ -51,45 +55,77 @@ def _find_etc_directories(namespace: Path) -> Iterator[Path]:
                     yield Path(f"/proc/{name}/root/etc")
 
 
-def query_nameserver(server: str, names: Sequence[str], version: int, timeout_s: float = TIMEOUT_S) -> DnsResponse:
-    """Resolve a name with one nameserver, from the network namespace of the calling thread."""
+def query_nameserver(
+    server: str, names: Sequence[str], version: int, timeout_s: float = TIMEOUT_S, options: Collection[str] = ()
+) -> DnsResponse:
+    """Resolve a name with one nameserver, from the network namespace of the calling thread.
+
+    `options` are those of a resolv.conf: `use-vc` selects TCP, and `edns0` allows larger UDP responses.
+    """
+    kind = socket.SOCK_STREAM if "use-vc" in options else socket.SOCK_DGRAM
     try:
-        with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, kind) as sock:
             sock.settimeout(timeout_s)
             sock.connect((server, 53))
-            return query_search_list(server, sock, names, version)
+            return query_search_list(server, sock, names, version, uses_edns="edns0" in options)
     except OSError as exc:
         return DnsResponse(
             server, names[0], failure=exc.strerror or str(exc), is_unroutable=exc.errno == errno.ENETUNREACH
         )
 
 
-def query_search_list(server: str, sock: socket.socket, names: Sequence[str], version: int) -> DnsResponse:
+def resolve_as_client(server: str, conf: ResolvConf, name: str, version: int) -> DnsResponse:
+    """Resolve a name with one nameserver as a stub resolver does: repeat a truncated query over TCP."""
+    response = query_nameserver(server, expand_search_list(conf, name), version, options=conf.options)
+    if response.is_truncated:
+        response = query_nameserver(server, [response.name], version, TCP_FALLBACK_S, {"use-vc"})
+    elif "use-vc" not in conf.options:
+        return response
+    return replace(response, is_tcp=True)
+
+
+def query_search_list(
+    server: str, sock: socket.socket, names: Sequence[str], version: int, *, uses_edns: bool = False
+) -> DnsResponse:
     """Query each name of the search list until one resolves. As in glibc, SERVFAIL does not end the search."""
     response, servfail, started = DnsResponse(server, names[0]), None, time.monotonic()
+    denied: tuple[str, ...] = ()
     for name in names:
-        response = _send_query(server, sock, name, version)
-        if response.addresses:
-            return replace(response, duration_s=time.monotonic() - started)
+        response = _send_query(server, sock, name, version, uses_edns=uses_edns)
+        if response.addresses or response.is_truncated:
+            return replace(response, duration_s=time.monotonic() - started, denied_names=denied)
         if response.failure == "SERVFAIL":
             servfail = servfail or response
             sock.settimeout(AFTER_SERVFAIL_S)
         elif response.failure not in ("NXDOMAIN", ""):
             break
-    return servfail or response
+        else:
+            denied += (name,)
+    return replace(servfail or response, denied_names=denied)
 
 
-def _send_query(server: str, sock: socket.socket, name: str, version: int) -> DnsResponse:
-    from dnslib import QTYPE, DNSError, DNSRecord
+def _exchange(sock: socket.socket, query: bytes) -> Iterator[bytes]:
+    """Send a DNS message over UDP or TCP, and yield the messages that arrive."""
+    if sock.type == socket.SOCK_DGRAM:
+        sock.send(query)
+        while True:
+            yield sock.recv(4096)
+    sock.sendall(len(query).to_bytes(2) + query)
+    with sock.makefile("rb") as stream:
+        while True:
+            yield stream.read(int.from_bytes(stream.read(2)))  # empty at EOF, which is no valid message
+
+
+def _send_query(server: str, sock: socket.socket, name: str, version: int, *, uses_edns: bool) -> DnsResponse:
+    from dnslib import EDNS0, QTYPE, DNSError, DNSRecord
 
     kind = "A" if version == 4 else "AAAA"
     request, started = DNSRecord.question(name, kind), time.monotonic()
+    if uses_edns:
+        request.add_ar(EDNS0(udp_len=EDNS_BYTES))
     try:
-        sock.send(request.pack())
-        while True:
-            reply = DNSRecord.parse(sock.recv(4096))
-            if reply.header.id == request.header.id:
-                break
+        replies = map(DNSRecord.parse, _exchange(sock, request.pack()))
+        reply = next(reply for reply in replies if reply.header.id == request.header.id)
     except TimeoutError:
         return DnsResponse(server, name, failure=f"timed out after {TIMEOUT_S:g} s")
     except (OSError, DNSError) as exc:
@@ -107,7 +143,7 @@ def probe_upstream(server: str, name: str) -> DnsResponse | None:
     response = query_nameserver(server, [name], 4)
     if response.is_unroutable:
         return None
-    return replace(response, failure="") if response.failure in _RCODES.values() else response
+    return replace(response, failure="") if response.failure == "NXDOMAIN" else response
 
 
 def is_tcp_fallback_blocked(server: str, name: str, version: int) -> bool:

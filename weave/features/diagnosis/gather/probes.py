@@ -6,7 +6,7 @@ A socket stays in the network namespace of the thread that opens it, so any thre
 import errno
 import os
 import socket
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from secrets import randbelow
 from struct import Struct
@@ -14,7 +14,7 @@ from struct import Struct
 import trio
 
 from weave.addresses import IPAddress, ip_address
-from weave.features.diagnosis.findings.packets import ANSWERED, REFUSED, UNROUTABLE
+from weave.features.diagnosis.findings.packets import ANSWERED, REFUSED, STALLED, UNROUTABLE
 from weave.netlink.conntrack import FiveTuple
 from weave.nft.hooks import LAN_PROBE, PROBE_TTLS
 from weave.system.checksum import with_checksum
@@ -23,6 +23,10 @@ from weave.system.sockets import JUMP_IF_EQUAL, LOAD_HALF, RETURN, attach_filter
 PROBES, BALANCED_PROBES = 3, 8
 """A load-balanced address gets more probes, because each probe tests only one backend."""
 RESEND_S, SYNS = 0.4, 4
+FIN_TIMEOUT_S, FIN_POLL_S = 1.5, 0.01
+"""The timeout for the acknowledgement of a FIN, which allows for three retransmissions; the interval for polling it."""
+_FIN_WAIT1 = b"\4"
+"""The TCP state in which a FIN has been sent, and neither an acknowledgement, a FIN nor a reset has arrived."""
 MIN_SAFE_TTL = 32
 """A TTL that outlasts paths on the internet."""
 _ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
@@ -36,7 +40,7 @@ class ProbeOutcome:
     """The result of sending one probe."""
 
     status: str = ""
-    """`answered`, `refused` (by the destination's kernel), `no route` or an error message; empty without a reply."""
+    """`answered`, `refused` (by the destination's kernel), `stalled`, `no route` or an error; else empty."""
     rtt_s: float = 0.0
     mss: int = 0
     """The maximum segment size of an established TCP connection."""
@@ -85,6 +89,25 @@ class Probe:
             self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) if is_open else 0,
             self.five_tuple(),
         )
+
+    async def confirm_handshake(self, outcome: ProbeOutcome) -> ProbeOutcome:
+        """Close an open TCP connection. Return `outcome`, as `stalled` if the server does not react to the FIN.
+
+        `connect` succeeds on the SYN-ACK. A stateful firewall that has not seen the SYN-ACK drops all later segments.
+        """
+        if outcome.status != ANSWERED or self.socket.type != socket.SOCK_STREAM:
+            return outcome
+        try:
+            self.socket.shutdown(socket.SHUT_WR)
+        except OSError as exc:
+            if exc.errno != errno.ENOTCONN:  # the server has already reset the connection
+                raise
+        deadline = trio.current_time() + FIN_TIMEOUT_S
+        while self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == _FIN_WAIT1:
+            if trio.current_time() > deadline:
+                return replace(outcome, status=STALLED)
+            await trio.sleep(FIN_POLL_S)
+        return outcome
 
     def five_tuple(self) -> FiveTuple | None:
         """Return the addresses and ports of a TCP or UDP probe that has been sent."""

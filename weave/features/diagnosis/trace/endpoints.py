@@ -128,7 +128,17 @@ def find_endpoint_pairs(
             f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
             "service or a VIP"
         )
-    return _choose_pairs(senders if is_external_client else _find_source_endpoints(status, source), receivers)
+    pairs = _choose_pairs(senders if is_external_client else _find_source_endpoints(status, source), receivers)
+    if matching_servers or is_external_client:
+        return pairs
+    # Clients also get the name's addresses that no endpoint has, such as that of a stale record.
+    by_version = {src.address.version: src for src, _ in pairs}
+    unassigned = [
+        (by_version[dst.address.version], dst)
+        for dst in _match_dns_name(status, destination)
+        if dst.record is None and dst.address.version in by_version and all(dst != other for _, other in pairs)
+    ]
+    return sorted([pairs[0], *unassigned, *pairs[1:]], key=lambda pair: pair[0].address.version)
 
 
 def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpoint]:

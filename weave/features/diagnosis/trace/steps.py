@@ -14,9 +14,9 @@ from weave.addresses import ip_network
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCode
-from weave.features.diagnosis.facts import HostFacts, NetnsPathFacts
+from weave.features.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsPathFacts
 from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_listener_finding
-from weave.features.diagnosis.findings.host import process_and_disk_findings
+from weave.features.diagnosis.findings.host import idle_timeout_findings, process_and_disk_findings
 from weave.features.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, unanswered_link_finding
 from weave.features.diagnosis.findings.underlay import loss_cause_findings
 from weave.features.diagnosis.status import Link
@@ -51,8 +51,22 @@ def trace_steps(path: TracePath) -> Iterator[Finding]:
             )
     yield from packet_filter_steps(path)
     yield from _loss_cause_steps(path)
+    yield from _idle_timeout_steps(path) if path.flow.protocol == "tcp" else ()
     if kernel.netns is not None and path.flow.requires_listening_socket:
         yield _listener_step(path, kernel.netns)
+
+
+def _idle_timeout_steps(path: TracePath) -> Iterator[Finding]:
+    """Yield a step for a short conntrack timeout on the host, which NATs external traffic, or in the container."""
+    host, netns = path.kernel.host, path.kernel.netns
+    if host is not None:
+        uses_nat = host.egress_route is not None and host.egress_route.device not in ("", "lo", path.bridge)
+        yield from idle_timeout_findings(int(host.sysctls.get(TCP_IDLE_TIMEOUT, 0)), "this host", uses_nat=uses_nat)
+    if netns is not None and not path.src.is_host:
+        where = f"the interface of {path.src.display_name}"
+        yield from map(
+            path.with_nsenter_command, idle_timeout_findings(netns.tcp_idle_timeout_s, where, uses_nat=False)
+        )
 
 
 def _loss_cause_steps(path: TracePath) -> Iterator[Finding]:
