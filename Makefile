@@ -186,6 +186,7 @@ coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the proc
 	@rm -rf build/coverage && mkdir -p build && mkdir -m 1777 build/coverage
 	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "not (timing or compat)" \
 		--deselect tests/unit/cli/test_startup.py --deselect tests/unit/store/test_imports.py \
+		--deselect tests/unit/test_late_imports.py \
 		--timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \
 	$(PY) scripts/coverage/report.py && exit $$status
 
