@@ -79,7 +79,7 @@ def _has_ipvs() -> bool:
     return Path("/proc/net/ip_vs").exists()
 
 
-def flavoured(flavour: Flavour, *, is_variant: bool = True) -> list[pytest.MarkDecorator]:
-    """Have the tests of a module run in a cluster of this flavour; those of a variant are not run by CI."""
+def flavoured(flavour: Flavour) -> list[pytest.MarkDecorator]:
+    """Run the tests of a module in a cluster of this flavour. They are nightly tests, which CI leaves out."""
     wanted = pytest.mark.parametrize("flavour", [flavour], indirect=True, ids=[flavour.name], scope="session")
-    return [wanted, pytest.mark.variant] if is_variant else [wanted]
+    return [wanted, pytest.mark.variant]

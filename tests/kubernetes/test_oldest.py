@@ -29,4 +29,4 @@ __all__ = [
     "test_13_a_node_that_crashes_returns_with_its_identity",
     "test_the_manifest_also_removes_the_weave_stanza_from_coredns",
 ]
-pytestmark = flavoured(OLD, is_variant=False)
+pytestmark = flavoured(OLD)
