@@ -23,13 +23,13 @@ class MemoryDisk:
 
     def __init__(self) -> None:
         self._tables: dict[str, dict[bytes, bytes]] = {}
-        self._unsynced: list[tuple[Change, ...]] = []
+        self._unsynced_commits: list[tuple[Change, ...]] = []
         self._failure: str | None = None
 
     @property
     def unsynced_count(self) -> int:
         """Count the change sets that a crash would lose."""
-        return len(self._unsynced)
+        return len(self._unsynced_commits)
 
     def read(self, table: str) -> dict[bytes, bytes]:
         """Return all durable rows of the table, sorted by key."""
@@ -40,29 +40,29 @@ class MemoryDisk:
         """Write a change set; it becomes durable and visible with the next `sync`."""
         check_changes(changes)
         self._raise_failure()
-        self._unsynced.append(tuple(changes))
+        self._unsynced_commits.append(tuple(changes))
 
     def sync(self) -> None:
         """Make all written change sets durable."""
         self._raise_failure()
-        self._make_durable(len(self._unsynced))
+        self._make_durable(len(self._unsynced_commits))
 
     def crash(self, keep: int = 0) -> None:
         """Simulate a crash and restart: keep only the first `keep` unsynced change sets, and clear any disk failure."""
         self._make_durable(keep)
-        self._unsynced.clear()
+        self._unsynced_commits.clear()
         self._failure = None
 
     def fail(self, reason: str) -> None:
         """Lose all unsynced change sets and fail every further write and sync, as a broken disk does."""
         self._failure = reason
-        self._unsynced.clear()
+        self._unsynced_commits.clear()
 
     def _make_durable(self, count: int) -> None:
-        for changes in self._unsynced[:count]:
+        for changes in self._unsynced_commits[:count]:
             for change in changes:
                 self._apply(change)
-        del self._unsynced[:count]
+        del self._unsynced_commits[:count]
 
     def _apply(self, change: Change) -> None:
         rows = self._tables.setdefault(change.table, {})

@@ -82,8 +82,8 @@ class _DatabaseThread:
         self.opened: _ReplyFuture[bool] = _ReplyFuture()
         self.closed: _ReplyFuture[bool] = _ReplyFuture()
         self._file = file
-        self._slots = trio.Semaphore(MAX_WAITING)
-        self._stopped = False
+        self._queue_slots = trio.Semaphore(MAX_WAITING)
+        self._is_stopped = False
         self._queue: SimpleQueue[_Request | None] = SimpleQueue()
         self._token = trio.lowlevel.current_trio_token()
         threading.Thread(target=self._run, name="store", daemon=True).start()
@@ -92,17 +92,17 @@ class _DatabaseThread:
         """Queue a request; block while the queue is full. A cancelled call queues nothing."""
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            self._slots.acquire_nowait()  # no checkpoint here, so that requests of the same trio step share a write
+            self._queue_slots.acquire_nowait()  # no checkpoint here, so that requests of the same trio step share a write
         except trio.WouldBlock:
-            await self._slots.acquire()
-        if self._stopped:
-            self._slots.release()
+            await self._queue_slots.acquire()
+        if self._is_stopped:
+            self._queue_slots.release()
             raise trio.ClosedResourceError("the store is closed")
         self._queue.put(request)
 
     def stop(self) -> None:
         """Let the thread finish the queued requests, then close the database."""
-        self._stopped = True
+        self._is_stopped = True
         self._queue.put(None)
 
     def _run(self) -> None:
@@ -138,7 +138,7 @@ class _DatabaseThread:
                     log.info("cannot preallocate the write-ahead log; commits will be slower reason=%s", failure)
                 continue
             requests = [request for request in batch if request is not None]
-            self._call_in_trio([*_execute(database, requests), *[self._slots.release] * len(requests)])
+            self._call_in_trio([*_execute(database, requests), *[self._queue_slots.release] * len(requests)])
 
     def _dequeue_all(self, timeout_s: float | None) -> list[_Request | None]:
         """Wait for a request, then return it with all other queued requests; return an empty list on timeout."""

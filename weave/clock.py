@@ -39,16 +39,16 @@ class Timer:
 
     def __init__(self, deadline: Callable[[], float]) -> None:
         self._deadline = deadline
-        self._scope = trio.CancelScope()
+        self._cancel_scope = trio.CancelScope()
 
     async def wait(self) -> None:
         """Wait until the deadline has passed."""
-        with trio.CancelScope(deadline=self._deadline()) as self._scope:
+        with trio.CancelScope(deadline=self._deadline()) as self._cancel_scope:
             await trio.sleep_forever()
 
     def reschedule(self) -> None:
         """Recompute the time at which the sleeping task wakes up, without waking the task now."""
-        self._scope.deadline = self._deadline()
+        self._cancel_scope.deadline = self._deadline()
 
 
 async def sleep_aligned_to_second(seconds: float) -> None:

@@ -62,11 +62,11 @@ class JournalFormatter(logging.Formatter):
     def __init__(self, layout: logging.Formatter) -> None:
         """Wrap the formatter `layout`."""
         super().__init__()
-        self._layout = layout
+        self._formatter = layout
 
     def format(self, record: logging.LogRecord) -> str:
         """Format a log record for the journal."""
-        layout = self._layout
+        layout = self._formatter
         text = layout.format_without_prefix(record) if isinstance(layout, TextFormatter) else layout.format(record)
         return add_syslog_priority(text, record.levelno)
 

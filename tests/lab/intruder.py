@@ -110,7 +110,7 @@ def endless_message(peer: Intruder) -> None:
     """One message of many records that never ends."""
     noise = bytes(65000)
     for _ in range(FLOOD_BYTES // len(noise)):
-        sealed = peer.session._send.encrypt(b"\1" + noise)  # what `seal` refuses to do
+        sealed = peer.session._send_cipher.encrypt(b"\1" + noise)  # what `seal` refuses to do
         peer.socket.sendall(struct.pack(">H", len(sealed)) + sealed)
 
 

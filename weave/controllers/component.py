@@ -87,19 +87,19 @@ class ComponentRegistry:
         self.containers_changed = Hook[[]]()
         self.before_attach = AsyncHook[[ContainerAttachment]]()
         self.prepare_container = AsyncHook[[ContainerAttachment]]()
-        self._channels: dict[str, list[Callable[[Sequence[ChannelChange]], None]]] = {}
-        self._messages: dict[str, Callable[[PeerName, bytes], None]] = {}
+        self._channel_handlers: dict[str, list[Callable[[Sequence[ChannelChange]], None]]] = {}
+        self._message_handlers: dict[str, Callable[[PeerName, bytes], None]] = {}
         for component in components:
             self.add(component)
 
     def add(self, component: Component) -> None:
         """Register a component, and subscribe its handlers. Register the components in start-up order."""
-        if self._messages.keys() & component.message_handlers.keys():
+        if self._message_handlers.keys() & component.message_handlers.keys():
             raise ValueError(f"{component.name} handles the same message kind as another component")
         self.components.append(component)
-        self._messages |= component.message_handlers
+        self._message_handlers |= component.message_handlers
         for channel, handle in component.channel_handlers.items():
-            self._channels.setdefault(channel, []).append(handle)
+            self._channel_handlers.setdefault(channel, []).append(handle)
         if component.peers_changed is not None:
             self.peers_changed.subscribe(component.peers_changed)
         if component.admit_peer is not None:
@@ -120,12 +120,12 @@ class ComponentRegistry:
 
     def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         """Dispatch changed gossip entries by channel. Ignore unknown channels, which newer versions may have."""
-        for handle in self._channels.get(channel, ()):
+        for handle in self._channel_handlers.get(channel, ()):
             handle(changes)
 
     def dispatch_message(self, kind: str, source: PeerName, payload: bytes) -> None:
         """Dispatch a peer's message to its handler. Ignore unknown message kinds, which newer versions may send."""
-        handle = self._messages.get(kind)
+        handle = self._message_handlers.get(kind)
         if handle is not None:
             handle(source, payload)
 

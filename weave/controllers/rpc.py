@@ -77,22 +77,22 @@ class RpcChannel:
         self._mesh = mesh
         self._kind = kind
         self._handler = handler
-        self._concurrency = concurrency
-        self._number = 0
-        self._pending: dict[tuple[PeerName, int], trio.MemorySendChannel[Body]] = {}
+        self._max_concurrent_requests = concurrency
+        self._last_call_id = 0
+        self._pending_calls: dict[tuple[PeerName, int], trio.MemorySendChannel[Body]] = {}
         self._send, self._receive = trio.open_memory_channel[tuple[PeerName, Body]](max(MAX_QUEUED, concurrency))
 
     async def call(self, peer: PeerName, request: Mapping[str, Plain]) -> Body:
         """Send a request to a peer and return the response. The caller sets the timeout."""
-        self._number += 1
-        key = (peer, self._number)
+        self._last_call_id += 1
+        key = (peer, self._last_call_id)
         send, receive = trio.open_memory_channel[Body](1)
-        self._pending[key] = send
+        self._pending_calls[key] = send
         try:
-            self._mesh.send(peer, self._kind, pack({**request, "q": self._number}))
+            self._mesh.send(peer, self._kind, pack({**request, "q": self._last_call_id}))
             return await receive.receive()
         finally:
-            del self._pending[key]
+            del self._pending_calls[key]
 
     def receive_message(self, peer: PeerName, payload: bytes) -> None:
         """Process a message from a peer. Drop late responses, and drop requests while the queue is full."""
@@ -105,14 +105,14 @@ class RpcChannel:
         try:
             if "q" in body:
                 self._send.send_nowait((peer, body))
-            elif (peer, number) in self._pending:
-                self._pending[peer, number].send_nowait(body)
+            elif (peer, number) in self._pending_calls:
+                self._pending_calls[peer, number].send_nowait(body)
         except trio.WouldBlock:
             self.refused[f"too many questions of kind {self._kind}"] += 1
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""
-        slots = trio.Semaphore(self._concurrency)
+        slots = trio.Semaphore(self._max_concurrent_requests)
         async with trio.open_nursery() as nursery:
             task_status.started()
             async for peer, request in self._receive:

@@ -38,7 +38,7 @@ class ContainerDnsView:
 
     def __init__(self, record_store: RecordStore) -> None:
         self._record_store = record_store
-        self._rotations = count()
+        self._round_robin_offsets = count()
 
     def answer_query(self, data: bytes, networks: Collection[str]) -> bytes | None:
         """Answer a DNS query from a container on `networks`; return None if its name server should answer."""
@@ -72,7 +72,7 @@ class ContainerDnsView:
     def _address_reply(self, query: Query, addresses: Sequence[IPAddress]) -> bytes:
         """Build the reply for an existing name, with its addresses rotated round-robin."""
         fitting = [address.packed for address in addresses if address.version == VERSIONS.get(query.qtype)]
-        turn = next(self._rotations) % len(fitting) if fitting else 0
+        turn = next(self._round_robin_offsets) % len(fitting) if fitting else 0
         ttl = self._record_store.ttl
         answers = [
             encode_record(OWNER_IS_QUESTION, query.qtype, ttl, rdata) for rdata in fitting[turn:] + fitting[:turn]
@@ -95,7 +95,7 @@ class ContainerDnsView:
         """Answer a query in `clusterset.local`, with the records rotated round-robin."""
         if result.outcome is not LookupOutcome.RECORDS:
             return self._encode(query, self._negative_reply(result.outcome, result.zone))
-        turn = next(self._rotations) % len(result.rdatas)
+        turn = next(self._round_robin_offsets) % len(result.rdatas)
         return self._encode(
             query, self._positive_reply(replace(result, rdatas=result.rdatas[turn:] + result.rdatas[:turn]))
         )

@@ -51,7 +51,7 @@ class DatagramBatch:
         "_replies",
         "_reply_cache",
         "_sock",
-        "_unsent",
+        "_unsent_reply_count",
     )
 
     def __init__(self, sock: socket.socket, reply_cache: NativeReplyCache | None = None) -> None:
@@ -62,7 +62,7 @@ class DatagramBatch:
         self._names, self._names_pointer = allocate_pinned_buffer(UDP_BURST * NAME_BYTES)
         self._queries = _MessageVector(_QUERY_ROOM, self._names_pointer, name_bytes)
         self._replies = _MessageVector(EDNS_UDP_BYTES, self._names_pointer, name_bytes)
-        self._unsent = 0
+        self._unsent_reply_count = 0
         """The number of replies that are not sent yet."""
 
     def receive(self, now: float = 0) -> Iterator[tuple[int, bytes, str]]:
@@ -77,7 +77,7 @@ class DatagramBatch:
             places: Sequence[int] = range(count)
         else:
             count, places = self._reply_cache.serve(descriptor, queries.pointer, self._replies.pointer, now)
-            self._unsent = max(0, count - len(places))
+            self._unsent_reply_count = max(0, count - len(places))
         if count < 0:
             error = ctypes.get_errno()
             if error in (EAGAIN, EINTR):
@@ -97,20 +97,20 @@ class DatagramBatch:
     def reply(self, slot: int, reply: bytes) -> None:
         """Queue a reply to the datagram at index `slot` of the received batch. `send` transmits the queued replies."""
         replies = self._replies
-        index = self._unsent
+        index = self._unsent_reply_count
         at = index * EDNS_UDP_BYTES
         length = len(reply)
         replies.data[at : at + length] = reply
         replies.capacities[index] = length
         replies.names[index] = self._names_pointer + slot * NAME_BYTES
-        self._unsent = index + 1
+        self._unsent_reply_count = index + 1
 
     def send(self) -> int:
         """Send the queued replies without blocking; return the number of dropped replies."""
         first = 0
-        end = self._unsent
+        end = self._unsent_reply_count
         lost = 0 if self._reply_cache is None else self._reply_cache.take_send_failure_count()
-        self._unsent = 0
+        self._unsent_reply_count = 0
         while first < end:
             sent = sendmmsg(
                 self._sock.fileno(), self._replies.pointer + first * MMSGHDR_BYTES, end - first, MSG_DONTWAIT

@@ -59,7 +59,7 @@ class DnsListener:
         self._sockets: ListenSockets | None = None
         self._failures = 0
         self._backoff_s = BIND_RETRY_S
-        self._scope = trio.CancelScope()
+        self._cancel_scope = trio.CancelScope()
 
     @property
     def bound_port(self) -> int | None:
@@ -82,7 +82,7 @@ class DnsListener:
     async def run(self) -> None:
         """Serve until `stop`; bind the sockets again after a failure."""
         try:
-            with self._scope:
+            with self._cancel_scope:
                 while True:
                     await self._serve_or_rebind()
         finally:
@@ -90,7 +90,7 @@ class DnsListener:
 
     def stop(self) -> None:
         """Stop serving DNS on this address, so that `run` returns."""
-        self._scope.cancel()
+        self._cancel_scope.cancel()
 
     async def _serve_or_rebind(self) -> None:
         if self._sockets is None:

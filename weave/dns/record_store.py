@@ -123,11 +123,11 @@ class RecordStore:
         """Returns whether answers may be wrong until the first sync, because the state file was restored or lost."""
         self._qualified_apex: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
-        self._me = me
+        self._local_peer = me
         self._ranges = tuple(sorted(ranges, key=lambda net: (net.version, net)))
         self._server_addresses: tuple[IPAddress, ...] = ()
-        self._reachable: frozenset[PeerName] = frozenset((me,))
-        self._recently_reachable: frozenset[PeerName] = frozenset()
+        self._reachable_peers: frozenset[PeerName] = frozenset((me,))
+        self._recently_reachable_peers: frozenset[PeerName] = frozenset()
         self._entries: dict[_EntryKey, NameEntry] = {}
         self._local_entries: dict[str, dict[bytes, NameEntry]] = {}
         """The local entries, by container and key."""
@@ -157,11 +157,11 @@ class RecordStore:
 
     def reachable(self, peers: frozenset[PeerName], recent: frozenset[PeerName] = frozenset()) -> None:
         """Set the reachable and the recently reachable peers. The local peer is always reachable."""
-        peers |= {self._me}
-        if (peers, recent) != (self._reachable, self._recently_reachable):
-            returned = peers - self._reachable
-            self._reachable = peers
-            self._recently_reachable = recent
+        peers |= {self._local_peer}
+        if (peers, recent) != (self._reachable_peers, self._recently_reachable_peers):
+            returned = peers - self._reachable_peers
+            self._reachable_peers = peers
+            self._recently_reachable_peers = recent
             self.generation += 1
             for (owner, _), entry in self._entries.items() if returned else ():
                 if owner in returned:
@@ -200,8 +200,8 @@ class RecordStore:
                     del self._service_addresses[address]
             self.entries_changed(
                 [
-                    *((self._me, old[address][0], None) for address in old if address not in new),
-                    *((self._me, *new[address]) for address in new if address not in old),
+                    *((self._local_peer, old[address][0], None) for address in old if address not in new),
+                    *((self._local_peer, *new[address]) for address in new if address not in old),
                 ]
             )
 
@@ -215,7 +215,7 @@ class RecordStore:
             self.refused["outside our domain"] += 1
             return
         self._entries[entry_key] = entry
-        if entry_key[0] == self._me:
+        if entry_key[0] == self._local_peer:
             self._local_entries.setdefault(entry.container, {})[entry_key[1]] = entry
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_name_of(entry.address)):
@@ -227,7 +227,7 @@ class RecordStore:
         entry = self._entries.pop(entry_key, None)
         if entry is None:
             return
-        if entry_key[0] == self._me:
+        if entry_key[0] == self._local_peer:
             del self._local_entries[entry.container][entry_key[1]]
             if not self._local_entries[entry.container]:
                 del self._local_entries[entry.container]
@@ -345,7 +345,7 @@ class RecordStore:
             candidates = self._resolve_in_clusters(name)
         unhealthy = self.find_unhealthy.first_result() or ()
         healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
-        return [ResolvedAddress(address, owner == self._me) for owner, address in healthy or candidates]
+        return [ResolvedAddress(address, owner == self._local_peer) for owner, address in healthy or candidates]
 
     def _resolve_in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name that may include a cluster name, such as `db.east.weave.local`.
@@ -379,7 +379,7 @@ class RecordStore:
     def entries(self) -> list[NameRecord]:
         """Return the DNS registrations except default hostnames, sorted by name, address, owner and container."""
         rows = [
-            NameRecord(entry.fqdn, entry.address, entry.container, owner, owner in self._reachable)
+            NameRecord(entry.fqdn, entry.address, entry.container, owner, owner in self._reachable_peers)
             for (owner, _), entry in self._entries.items()
             if not entry.is_default_hostname
         ]
@@ -388,7 +388,7 @@ class RecordStore:
     def list_resolvable_entries(self) -> list[tuple[NameEntry, bool]]:
         """Return the entries that answers may contain, each with whether this host owns the entry."""
         names = sorted(name for name in self._nodes if name[-len(self.apex) :] == self.apex)
-        return [(entry, owner == self._me) for name in names for owner, entry in self._reachable_entries(name)]
+        return [(entry, owner == self._local_peer) for name in names for owner, entry in self._reachable_entries(name)]
 
     def _lookup_reverse(self, name: Labels, qtype: int) -> LookupResult:
         network = reverse_network(name)
@@ -481,8 +481,8 @@ class RecordStore:
 
     def _reachable_entries(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
         node = self._nodes.get(name, {})
-        live = [(owner, entry) for (owner, _), entry in node.items() if owner in self._reachable]
-        return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable]
+        live = [(owner, entry) for (owner, _), entry in node.items() if owner in self._reachable_peers]
+        return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable_peers]
 
 
 def _lookup_localhost(qtype: int) -> LookupResult:

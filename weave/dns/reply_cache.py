@@ -51,15 +51,15 @@ class NativeReplyCache:
     def __init__(self, library: ctypes.CDLL) -> None:
         self._library = library
         # An anonymous mapping uses memory only for pages that were written.
-        self._memory = mmap.mmap(-1, ctypes.c_uint32.in_dll(library, "table_bytes").value)
-        self._head = _TableHeader.from_buffer(self._memory)
-        self._pointer = ctypes.addressof(self._head)
-        self._kinds: dict[Kind, int] = {}
+        self._table_memory = mmap.mmap(-1, ctypes.c_uint32.in_dll(library, "table_bytes").value)
+        self._table_header = _TableHeader.from_buffer(self._table_memory)
+        self._table_pointer = ctypes.addressof(self._table_header)
+        self._hit_counter_indexes: dict[Kind, int] = {}
 
     @property
     def hits(self) -> Counter[Kind]:
         """Return the number of cache hits, by query type and response code."""
-        return Counter({kind: self._head.hits[index] for kind, index in self._kinds.items()})
+        return Counter({kind: self._table_header.hits[index] for kind, index in self._hit_counter_indexes.items()})
 
     def set_client_acl(self, networks: Sequence[IPNetwork]) -> None:
         """Set the client ACL of the C reply cache.
@@ -67,7 +67,7 @@ class NativeReplyCache:
         The ACL holds at most `NETWORKS` subnets. Clients in the remaining subnets are served in Python.
         """
         masked = [_address_and_mask(network) for network in networks[:NETWORKS]]
-        self._library.set_client_acl(self._pointer, b"".join(masked), len(masked))
+        self._library.set_client_acl(self._table_pointer, b"".join(masked), len(masked))
 
     def put(
         self, query: bytes, name_bytes: int, replies: Sequence[bytes], kind: Kind, *, expires_at: float = inf
@@ -75,15 +75,15 @@ class NativeReplyCache:
         """Cache the encoded replies to a query. The cache serves them round-robin."""
         if len(query) > MAX_CACHED_QUERY_BYTES or max(map(len, replies)) > EDNS_UDP_BYTES:
             return  # the library does not check this
-        index = self._kinds.setdefault(kind, len(self._kinds))
+        index = self._hit_counter_indexes.setdefault(kind, len(self._hit_counter_indexes))
         ends = (ctypes.c_uint16 * len(replies))(*accumulate(map(len, replies)))
         self._library.put_replies(
-            self._pointer, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, expires_at
+            self._table_pointer, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, expires_at
         )
 
     def flush(self) -> None:
         """Flush the cache of encoded DNS replies."""
-        self._library.flush_cache(self._pointer)
+        self._library.flush_cache(self._table_pointer)
 
     def serve(self, descriptor: int, queries_pointer: int, replies_pointer: int, now: float) -> tuple[int, list[int]]:
         """Receive batches of queries and answer them from the cache; stop at the first batch with a cache miss.
@@ -92,13 +92,13 @@ class NativeReplyCache:
         queries remain, and -1 after an error (see `ctypes.get_errno()`). The replies to that batch's cache hits are
         left in the buffer at `replies_pointer`, and the caller must send them.
         """
-        count = self._library.serve_queries(self._pointer, descriptor, queries_pointer, replies_pointer, now)
-        return count, self._head.others[: self._head.other_count] if count > 0 else []
+        count = self._library.serve_queries(self._table_pointer, descriptor, queries_pointer, replies_pointer, now)
+        return count, self._table_header.others[: self._table_header.other_count] if count > 0 else []
 
     def take_send_failure_count(self) -> int:
         """Return how many replies could not be sent since the last call."""
-        lost = self._head.lost
-        self._head.lost = 0
+        lost = self._table_header.lost
+        self._table_header.lost = 0
         return int(lost)
 
 

@@ -21,13 +21,13 @@ class UpstreamServers:
 
     def __init__(self) -> None:
         self.servers: tuple[str, ...] = ()
-        self._configured: tuple[str, ...] = ()
+        self._configured_servers: tuple[str, ...] = ()
         self._local_addresses: frozenset[str] = frozenset()
         self._penalised_until: dict[str, float] = {}
 
     def set_servers(self, configured: Sequence[str]) -> bool:
         """Replace the list of servers; return whether that changed the server list."""
-        self._configured = tuple(configured)
+        self._configured_servers = tuple(configured)
         return self._update_servers()
 
     def exclude_local_addresses(self, local_addresses: Collection[str]) -> bool:
@@ -49,7 +49,7 @@ class UpstreamServers:
 
     def _update_servers(self) -> bool:
         before = self.servers
-        self.servers = tuple(server for server in self._configured if server not in self._local_addresses)
+        self.servers = tuple(server for server in self._configured_servers if server not in self._local_addresses)
         kept = {server: until for server, until in self._penalised_until.items() if server in self.servers}
         self._penalised_until = kept
         return self.servers != before

@@ -94,21 +94,21 @@ class Responder:
         self._generation = record_store.generation
         self._reply_cache: dict[bytes, RoundRobinReplies] = {}
         self._reply_cache_bytes = 0
-        self._clients: tuple[IPNetwork, ...] = ()
+        self._client_networks: tuple[IPNetwork, ...] = ()
         self._allowed_sources: set[str] = set()
-        self._counts: Counter[tuple[str, str]] = Counter()
-        self._past_hits = 0
-        self._rotation = 0
+        self._query_counts: Counter[tuple[str, str]] = Counter()
+        self._hits_before_flush = 0
+        self._round_robin_offset = 0
         self.ignored: Counter[str] = Counter()
         """Number of messages that got no reply, by reason."""
         self.set_client_acl(clients)
 
     def set_client_acl(self, clients: Sequence[IPNetwork]) -> None:
         """Set the client ACL. The server answers these source addresses and all clients on this host."""
-        self._clients = (*LOOPBACK, *clients)
+        self._client_networks = (*LOOPBACK, *clients)
         self._allowed_sources = set()
         if self.native_cache is not None:
-            self.native_cache.set_client_acl(self._clients)
+            self.native_cache.set_client_acl(self._client_networks)
 
     def flush_if_stale(self) -> None:
         """Flush the cache of encoded replies if any DNS record has changed."""
@@ -135,7 +135,7 @@ class Responder:
     @property
     def query_counts(self) -> Counter[tuple[str, str]]:
         """Return the number of locally answered queries, by query type and response code."""
-        counts = self._counts.copy()
+        counts = self._query_counts.copy()
         for cached in self._reply_cache.values():
             counts[cached.kind] += cached.hits
         return counts + self._native_cache_hits
@@ -145,7 +145,7 @@ class Responder:
         """Return how many queries were answered from the cache of encoded replies."""
         return (
             self._native_cache_hits.total()
-            + self._past_hits
+            + self._hits_before_flush
             + sum(cached.hits for cached in self._reply_cache.values())
         )
 
@@ -169,7 +169,7 @@ class Responder:
             self.ignored[str(exc)] += 1
             return None
         except BadQuery as bad:
-            self._counts["other", rtypes.rcode_name(bad.rcode)] += 1
+            self._query_counts["other", rtypes.rcode_name(bad.rcode)] += 1
             return encode_error(data, bad.rcode)
         limit = query.max_udp_reply_bytes if is_datagram else MAX_TCP_BYTES
         error = self._error_reply(query, source)
@@ -249,7 +249,7 @@ class Responder:
         ]
         rcode = rtypes.NXDOMAIN if result.outcome is LookupOutcome.NXDOMAIN else rtypes.NOERROR
         kind = rtypes.type_name(query.qtype), rtypes.rcode_name(rcode)
-        self._counts[kind] += 1
+        self._query_counts[kind] += 1
         if self.native_cache is not None:
             self.native_cache.put(data, len(query.question) - 4, replies[1:] + replies[:1], kind)
             return replies[0]
@@ -278,7 +278,7 @@ class Responder:
         if source in self._allowed_sources:
             return True
         address = ip_address(source.partition("%")[0])
-        if not any(address in network for network in self._clients):
+        if not any(address in network for network in self._client_networks):
             return False
         if len(self._allowed_sources) >= MAX_KNOWN_CLIENTS:
             self._allowed_sources.clear()
@@ -286,17 +286,17 @@ class Responder:
         return True
 
     def _encode_and_count(self, query: Query, reply: Reply, max_bytes: int) -> bytes:
-        self._counts[rtypes.type_name(query.qtype), rtypes.rcode_name(reply.rcode)] += 1
+        self._query_counts[rtypes.type_name(query.qtype), rtypes.rcode_name(reply.rcode)] += 1
         return encode_reply(query, reply, max_bytes)
 
     def _next_round_robin_offset(self) -> int:
-        self._rotation = (self._rotation + 1) % (1 << 16)
-        return self._rotation
+        self._round_robin_offset = (self._round_robin_offset + 1) % (1 << 16)
+        return self._round_robin_offset
 
     def _flush_reply_cache(self) -> None:
         for cached in self._reply_cache.values():
-            self._counts[cached.kind] += cached.hits
-            self._past_hits += cached.hits
+            self._query_counts[cached.kind] += cached.hits
+            self._hits_before_flush += cached.hits
         self._reply_cache.clear()
         self._reply_cache_bytes = 0
         if self.native_cache is not None:

@@ -63,16 +63,16 @@ class DnsServer:
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
         self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
-        self._upstream = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
+        self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
         self._desired_addresses: tuple[IPAddress, ...] = ()
-        self._changed = trio.Event()
+        self._addresses_changed = trio.Event()
         self._listeners: dict[IPAddress, DnsListener] = {}
-        self._is_rewritten = True
-        self._fallbacks: dict[IPAddress, DnsListener] = {}
+        self._is_port_redirected = True
+        self._fallback_listeners: dict[IPAddress, DnsListener] = {}
         """The listeners at the clients' port, while the kernel does not rewrite the port."""
         self._pending_forwards = 0
         """Number of forwarded UDP queries that wait for a reply."""
-        self._drops: Counter[str] = Counter()
+        self._drop_counts: Counter[str] = Counter()
         self._connections: set[trio.SocketStream] = set()
 
     # --- settings -----------------------------------------------------------------------------------------------
@@ -80,15 +80,15 @@ class DnsServer:
     def listen(self, addresses: Sequence[IPAddress], *, shared: Sequence[IPAddress] = ()) -> None:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
         self._desired_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
-        self._upstream.exclude_local_addresses({str(address) for address in self._desired_addresses})
+        self._forwarder.exclude_local_addresses({str(address) for address in self._desired_addresses})
         self._record_store.set_nameserver_ips(addresses or shared)
-        self._changed.set()
+        self._addresses_changed.set()
 
     def set_port_redirected(self, is_rewritten: bool) -> None:
         """Record whether nftables redirects `DnsConfig.port` to `DnsConfig.listen_port`; if not, bind both ports."""
-        if is_rewritten != self._is_rewritten:
-            self._is_rewritten = is_rewritten
-            self._changed.set()
+        if is_rewritten != self._is_port_redirected:
+            self._is_port_redirected = is_rewritten
+            self._addresses_changed.set()
 
     def serve(self, clients: Sequence[IPNetwork]) -> None:
         """Set the client ACL: the source addresses that may query, besides this host's addresses."""
@@ -105,13 +105,13 @@ class DnsServer:
     @property
     def problems(self) -> list[str]:
         """Return the error message of each failed listen address."""
-        listeners = [*self._listeners.values(), *self._fallbacks.values()]
+        listeners = [*self._listeners.values(), *self._fallback_listeners.values()]
         return [served.problem for served in listeners if served.problem is not None]
 
     @property
     def upstreams(self) -> tuple[str, ...]:
         """Return the addresses of the upstream servers."""
-        return self._upstream.servers
+        return self._forwarder.servers
 
     def counters(self) -> dict[str, int]:
         """Map the name of each DNS counter to its value."""
@@ -124,10 +124,10 @@ class DnsServer:
         totals["prebuilt"] = self._responder.reply_cache_hits
         totals["ignored"] = self._responder.ignored.total()
         totals["refused_entries"] = self._record_store.refused.total()
-        totals["upstream_latency_ms"] = int(self._upstream.latency_s * 1000)
-        totals.update(self._upstream.counts)
+        totals["upstream_latency_ms"] = int(self._forwarder.latency_s * 1000)
+        totals.update(self._forwarder.counts)
         totals["upstream_cached"] += self._responder.upstream_cache_hits
-        totals.update({f"dropped_{what}": number for what, number in self._drops.items()})
+        totals.update({f"dropped_{what}": number for what, number in self._drop_counts.items()})
         return dict(sorted(totals.items()))
 
     # --- tasks --------------------------------------------------------------------------------------------------
@@ -135,21 +135,21 @@ class DnsServer:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Signal readiness after one attempt to bind each address."""
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._upstream.run)
+            await nursery.start(self._forwarder.run)
             self._apply_listen_addresses(nursery)
             task_status.started()
             while True:
-                await self._changed.wait()
+                await self._addresses_changed.wait()
                 self._apply_listen_addresses(nursery)
 
     def _apply_listen_addresses(self, nursery: trio.Nursery) -> None:
         """Reconcile the running listeners with the desired listen addresses."""
-        self._changed = trio.Event()
+        self._addresses_changed = trio.Event()
         self._reconcile_listeners(
             nursery, self._listeners, self._desired_addresses, self._config.listen_port or self._config.port
         )
         self._reconcile_listeners(
-            nursery, self._fallbacks, () if self._is_rewritten else self._desired_addresses, self._config.port
+            nursery, self._fallback_listeners, () if self._is_port_redirected else self._desired_addresses, self._config.port
         )
 
     def _reconcile_listeners(
@@ -173,9 +173,9 @@ class DnsServer:
         def on_forward(forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
             self._forward_datagram(forwards, forward, data, send)
 
-        udp = UdpListener(sockets.udp, self._responder, on_forward, self._drops)
+        udp = UdpListener(sockets.udp, self._responder, on_forward, self._drop_counts)
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(sockets.tcp))
-        tcp = TcpListener(listener, self._responder, self._resolve, drops=self._drops, active=self._connections)
+        tcp = TcpListener(listener, self._responder, self._resolve, drops=self._drop_counts, active=self._connections)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(udp.run)
@@ -184,13 +184,13 @@ class DnsServer:
             udp.answer_queued_queries()
 
     def _forward_datagram(self, nursery: trio.Nursery, forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
-        known = self._upstream.cached_reply(forward.query, forward.max_bytes)
+        known = self._forwarder.cached_reply(forward.query, forward.max_bytes)
         if known is not None:
             reply = forward.build_client_reply(known[0])
             self._responder.cache_forwarded_reply(forward, data, reply, expires_at=known[1])
             send(reply)
         elif self._pending_forwards >= MAX_FORWARDED:
-            self._drops["forwarded"] += 1
+            self._drop_counts["forwarded"] += 1
             send(forward.build_client_reply(servfail(forward.query)))
         else:
             self._pending_forwards += 1
@@ -198,13 +198,13 @@ class DnsServer:
 
     async def _resolve_and_send_udp(self, forward: ForwardedQuery, send: SendReply) -> None:
         try:
-            send(forward.build_client_reply(await self._upstream.resolve(forward.query, forward.max_bytes)))
+            send(forward.build_client_reply(await self._forwarder.resolve(forward.query, forward.max_bytes)))
         finally:
             self._pending_forwards -= 1
 
     async def _resolve(self, forward: ForwardedQuery) -> bytes:
-        known = self._upstream.cached_reply(forward.query, forward.max_bytes)
-        reply = known[0] if known is not None else await self._upstream.resolve(forward.query, forward.max_bytes)
+        known = self._forwarder.cached_reply(forward.query, forward.max_bytes)
+        reply = known[0] if known is not None else await self._forwarder.resolve(forward.query, forward.max_bytes)
         return forward.build_client_reply(reply)
 
     def _report_listen_error(self, address: IPAddress, problem: str | None) -> None:

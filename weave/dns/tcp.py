@@ -31,25 +31,25 @@ class TcpListener:
         self._listener = listener
         self._responder = responder
         self._resolve = resolve
-        self._drops = drops
-        self._active = active
+        self._drop_counts = drops
+        self._active_streams = active
 
     async def run(self) -> None:
         """Serve until cancelled; raise `OSError` if the socket fails."""
         await trio.serve_listeners(self._serve, [self._listener])
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        if len(self._active) >= max_concurrent_operations("dns_tcp", MAX_TCP_CONNECTIONS):
-            self._drops["tcp_connections"] += 1
+        if len(self._active_streams) >= max_concurrent_operations("dns_tcp", MAX_TCP_CONNECTIONS):
+            self._drop_counts["tcp_connections"] += 1
             await trio.aclose_forcefully(stream)
             return
-        self._active.add(stream)
+        self._active_streams.add(stream)
         try:
             await self._serve_messages(stream)
         except* (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, OSError):
-            self._drops["tcp_broken"] += 1
+            self._drop_counts["tcp_broken"] += 1
         finally:
-            self._active.discard(stream)
+            self._active_streams.discard(stream)
             await trio.aclose_forcefully(stream)
 
     async def _serve_messages(self, stream: trio.SocketStream) -> None:
@@ -80,7 +80,7 @@ class _Connection:
         self.in_flight = trio.Semaphore(MAX_TCP_PIPELINED)
         self._stream = stream
         self._buffer = bytearray()
-        self._sending = trio.Lock()
+        self._send_lock = trio.Lock()
 
     async def receive(self) -> bytes | None:
         """Return the next message; None if the client has closed the connection or sent nothing for `TCP_IDLE_S`."""
@@ -100,6 +100,6 @@ class _Connection:
 
     async def send(self, message: bytes) -> None:
         """Send one message; raise `TooSlowError` if the client does not read it in time."""
-        async with self._sending:
+        async with self._send_lock:
             with trio.fail_after(TCP_SEND_S):
                 await self._stream.send_all(len(message).to_bytes(_LENGTH_BYTES) + message)

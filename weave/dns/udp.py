@@ -31,7 +31,7 @@ class UdpListener:
         self._batch = DatagramBatch(sock, responder.native_cache)
         self._responder = responder
         self._on_forward = on_forward
-        self._drops = drops
+        self._drop_counts = drops
 
     async def run(self) -> None:
         """Answer until cancelled; raise `OSError` if the socket fails."""
@@ -56,10 +56,10 @@ class UdpListener:
             elif reply is not None:
                 self._on_forward(reply, data, partial(self._send_to, bursts.source(place)))
         if lost := bursts.send():
-            self._drops["udp_replies"] += lost
+            self._drop_counts["udp_replies"] += lost
 
     def _send_to(self, source: Source, reply: bytes) -> None:
         try:
             self._sock.sendto(reply, source)
         except OSError:
-            self._drops["udp_replies"] += 1
+            self._drop_counts["udp_replies"] += 1

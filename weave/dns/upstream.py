@@ -71,9 +71,9 @@ class Forwarder:
         self._port = port
         self._servers = UpstreamServers()
         self._cache = UpstreamCache()
-        self._pending: dict[QuestionKey, _PendingQuery] = {}
+        self._pending_queries: dict[QuestionKey, _PendingQuery] = {}
         self._nursery: trio.Nursery | None = None
-        self._signature: Signature | None = None
+        self._resolv_conf_signature: Signature | None = None
 
     @property
     def servers(self) -> tuple[str, ...]:
@@ -110,13 +110,13 @@ class Forwarder:
         if query.qtype in (A, AAAA):
             self.counts["upstream_address_queries"] += 1
         outgoing = build_upstream_query(query)
-        pending = self._pending.get(outgoing.key)
+        pending = self._pending_queries.get(outgoing.key)
         if pending is None:
-            if len(self._pending) >= self._max_pending_queries():
+            if len(self._pending_queries) >= self._max_pending_queries():
                 self.counts["upstream_overload"] += 1
                 return servfail(query)
             assert self._nursery is not None
-            pending = self._pending[outgoing.key] = _PendingQuery()
+            pending = self._pending_queries[outgoing.key] = _PendingQuery()
             self._nursery.start_soon(self._resolve_upstream, outgoing, pending)
         else:
             self.counts["upstream_coalesced"] += 1
@@ -138,7 +138,7 @@ class Forwarder:
             with trio.move_on_after(UPSTREAM_DEADLINE_S):
                 await self._query_staggered(outgoing, pending)
         finally:
-            del self._pending[outgoing.key]
+            del self._pending_queries[outgoing.key]
             pending.done.set()
         if pending.reply is None:
             self.counts["upstream_failed"] += 1
@@ -239,7 +239,7 @@ class Forwarder:
     async def _reload_resolv_conf(self) -> None:
         """Reload the upstream servers if resolv.conf has changed. A missing or unreadable file means no servers."""
         signature = _stat_signature(self._resolv_conf_path)
-        if signature == self._signature:
+        if signature == self._resolv_conf_signature:
             return  # unchanged: no thread is needed to read it
         try:
             text = await trio.to_thread.run_sync(_read_resolv_conf, self._resolv_conf_path)
@@ -250,7 +250,7 @@ class Forwarder:
             if is_out_of_resources(exc):
                 return  # keep the servers, and retry at the next check
             text = ""
-        self._signature = signature
+        self._resolv_conf_signature = signature
         if self._servers.set_servers(name_servers(text)):
             self._cache.clear()
             log.info(

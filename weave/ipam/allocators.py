@@ -26,7 +26,7 @@ class Allocators:
         """Combine one allocator per address family. The first allocator is the default."""
         assert services, "at least one range is needed"
         self._services = dict(services)
-        self._first = next(iter(self._services.values()))
+        self._primary_service = next(iter(self._services.values()))
         self._before_request = before_request
 
     @classmethod
@@ -79,7 +79,7 @@ class Allocators:
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:
         """Start allocating an IP; the caller may configure the IP locally before the allocation is written to disk."""
         self._before_request()
-        return (self._first if subnet is None else self._service_for(subnet.version)).reserve(ident, subnet)
+        return (self._primary_service if subnet is None else self._service_for(subnet.version)).reserve(ident, subnet)
 
     async def claim(self, ident: str, interface: IPInterface) -> None:
         """Allocate one specific address to `ident`; raise `AddressTaken` if it is in use; may block forever."""
@@ -93,7 +93,7 @@ class Allocators:
     async def release(self, ident: str, address: IPAddress | None = None) -> None:
         """Release one or all addresses of `ident`; raise `AddressNotHeld` if the address is not allocated to it."""
         if address is not None:
-            await self._services.get(address.version, self._first).release(ident, address)
+            await self._services.get(address.version, self._primary_service).release(ident, address)
             return
         for service in self._services.values():
             await service.release(ident)
@@ -108,7 +108,7 @@ class Allocators:
         owning = [
             service for service in self._services.values() if any(owner.peer == peer for owner in service.view().owners)
         ]
-        return sum([await service.take_over_ranges(peer) for service in owning or [self._first]])
+        return sum([await service.take_over_ranges(peer) for service in owning or [self._primary_service]])
 
     async def hand_over(self) -> int:
         """Hand this peer's address ranges over to other peers before leaving; return the number of addresses."""
@@ -116,7 +116,7 @@ class Allocators:
 
     def lookup(self, ident: str, subnet: IPNetwork | None = None) -> list[IPInterface]:
         """Return the addresses of `ident`, in one subnet or all."""
-        services = self._services.values() if subnet is None else [self._services.get(subnet.version, self._first)]
+        services = self._services.values() if subnet is None else [self._services.get(subnet.version, self._primary_service)]
         return [address for service in services for address in service.lookup(ident, subnet)]
 
     def owned(self) -> dict[str, list[IPInterface]]:

@@ -84,13 +84,13 @@ class IpamCore(IpamStatus):
             StartupRingSync(rng),
         )
         self._rng = rng
-        self._init = init
+        self._init_mode = init
         self._keys = GossipKeyCodec(address_range)
         self._early_ranges: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
         """Ranges that peers published before this peer had a ring."""
         self._has_seen_peers = False
         """Whether any other peer was reachable since the start."""
-        self._member: RingMember | None = None
+        self._ring_member: RingMember | None = None
         if state.initial_allocation is not None:
             self._join_ring(state.initial_allocation).ownership.restore(state.ranges)
         if is_copied:
@@ -105,8 +105,8 @@ class IpamCore(IpamStatus):
             # an address that is released here may still be in use on the original host
             for address, _ in self.space.allocations():
                 self.space.mark_possibly_used(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
-        if self._member is not None:
-            self._member.start(now)
+        if self._ring_member is not None:
+            self._ring_member.start(now)
         return self._collect_effects(now)
 
     def mark_state_file_stale(self, in_use: Iterable[int], now: float) -> list[Effect]:
@@ -126,7 +126,7 @@ class IpamCore(IpamStatus):
         Call this after a system suspend, during which another peer may have taken over this peer's address ranges. The
         sync lasts at least `settle_s`, so that gossip can converge.
         """
-        if self._member is not None and (self._has_seen_peers or self._member.ownership.has_other_owners()):
+        if self._ring_member is not None and (self._has_seen_peers or self._ring_member.ownership.has_other_owners()):
             self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S, settle_s)
         return self._collect_effects(now)
 
@@ -171,17 +171,17 @@ class IpamCore(IpamStatus):
 
     def deadline(self) -> float:
         """Return the time at which `tick` must next be called."""
-        startup_sync = self.startup_sync.deadline(may_request=self._member is not None and bool(self.reachable))
-        if self._member is None:
+        startup_sync = self.startup_sync.deadline(may_request=self._ring_member is not None and bool(self.reachable))
+        if self._ring_member is None:
             return min(startup_sync, self.bootstrap.deadline(self.startup_sync.is_done))
-        return min(startup_sync, self._member.deadline())
+        return min(startup_sync, self._ring_member.deadline())
 
     def is_active(self) -> bool:
         """Return whether this peer may currently allocate addresses and grant space."""
-        return self._member is not None and self._member.may_allocate()
+        return self._ring_member is not None and self._ring_member.may_allocate()
 
     def _awaited_peers(self) -> set[PeerName]:
-        return set() if self._member is None else self._member.space_requests.awaited_peers()
+        return set() if self._ring_member is None else self._ring_member.space_requests.awaited_peers()
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -216,9 +216,9 @@ class IpamCore(IpamStatus):
     def cancel(self, request: int, now: float) -> list[Effect]:
         """Cancel a pending request; do nothing if it is already answered."""
         self.address_requests.cancel(request)
-        if self._member is not None:
-            self._member.takeovers.cancel(request)
-            self._member.handover.cancel(request)
+        if self._ring_member is not None:
+            self._ring_member.takeovers.cancel(request)
+            self._ring_member.handover.cancel(request)
         return self._collect_effects(now)
 
     def prime(self, request: int, now: float) -> list[Effect]:
@@ -235,10 +235,10 @@ class IpamCore(IpamStatus):
 
         The answer to `request` is the number of addresses that were handed over.
         """
-        if self._member is None:
+        if self._ring_member is None:
             self._outbox.queue_request_result(request, 0)
         else:
-            self._member.leave(request, now)
+            self._ring_member.leave(request, now)
         return self._collect_effects(now)
 
     # The names of earlier releases.
@@ -258,7 +258,7 @@ class IpamCore(IpamStatus):
     def _serve_or_queue(self, request: int, address_request: AddressRequest) -> None:
         """Answer a request for an address immediately if possible; otherwise queue it."""
         requests = self.address_requests
-        member = self._member
+        member = self._ring_member
         outcome = requests.existing_allocation(address_request)
         if outcome is None and requests.is_outside_ipam_range(address_request):
             outcome = requests.allocate_address(address_request, address_request.low)
@@ -274,7 +274,7 @@ class IpamCore(IpamStatus):
             self._outbox.queue_request_result(request, outcome)
 
     def _take_over(self, request: int, peer: PeerName) -> None:
-        if self._member is None:
+        if self._ring_member is None:
             raise LocalError("IPAM is not initialised yet, so the peer has no IP ranges to take over")
         if peer == self.me:
             raise LocalError("cannot run rmpeer on this peer itself; run `weave reset` to hand over its IP ranges")
@@ -282,7 +282,7 @@ class IpamCore(IpamStatus):
             raise peer_alive_error(self.format_peer(peer))
         if self.is_superseded:
             raise LocalError(self.status())
-        self._member.takeovers.take_over(request, peer)
+        self._ring_member.takeovers.take_over(request, peer)
 
     # --- events of the mesh ------------------------------------------------------------------------------------------
 
@@ -295,12 +295,12 @@ class IpamCore(IpamStatus):
         self.nicknames = dict(nicknames)
         self.bootstrap.peers_changed(self.reachable)
         self.bootstrap.paxos.reschedule_ballot(now)
-        if self._member is not None:
-            self._member.peers_became_reachable(self.reachable - before, now)
-            if self.reachable and not before and self._has_seen_peers and self._member.ring_peers():
+        if self._ring_member is not None:
+            self._ring_member.peers_became_reachable(self.reachable - before, now)
+            if self.reachable and not before and self._has_seen_peers and self._ring_member.ring_peers():
                 self.startup_sync.start(now)  # the local space may have been taken over during the partition
-            self._member.should_retry_requests = True
-            self._member.check_competing_ring()
+            self._ring_member.should_retry_requests = True
+            self._ring_member.check_competing_ring()
         self._has_seen_peers |= bool(self.reachable)
         return self._collect_effects(now)
 
@@ -309,8 +309,8 @@ class IpamCore(IpamStatus):
         if targets == self.bootstrap.targets:
             return []
         self.bootstrap.targets = targets
-        if self._member is not None:
-            self._member.check_competing_ring()
+        if self._ring_member is not None:
+            self._ring_member.check_competing_ring()
         return self._collect_effects(now)
 
     def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
@@ -332,15 +332,15 @@ class IpamCore(IpamStatus):
                 self.bootstrap.handle_gossip_entry(owner, entry)
         self._ranges_changed(ranges, now)
         self.bootstrap.paxos.reschedule_ballot(now)
-        if is_about_rings and self._member is not None:
-            self._member.check_competing_ring()
+        if is_about_rings and self._ring_member is not None:
+            self._ring_member.check_competing_ring()
         return self._collect_effects(now)
 
     def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> list[Effect]:
         """Process a unicast message of another peer."""
-        if self._member is None:
+        if self._ring_member is None:
             return []
-        self._member.handle_unicast(source, payload, now)
+        self._ring_member.handle_unicast(source, payload, now)
         return self._collect_effects(now)
 
     def _may_reveal_competing_ring(self, peer: PeerName, entry: AnyEntry, now: float) -> bool:
@@ -350,17 +350,17 @@ class IpamCore(IpamStatus):
         """
         if not isinstance(entry, FreeSpaceEntry):
             return isinstance(entry, InitialAllocationEntry | RingTiebreakEntry)
-        if self._member is None:
+        if self._ring_member is None:
             return False
         before = self.bootstrap.free_space_hints.get(peer)
         if before is None or entry.free_count_log2 > before.free_count_log2:
-            self._member.space_requests.retry_peers([peer], now)
-        local = self._member.ownership.initial.ring_id
+            self._ring_member.space_requests.retry_peers([peer], now)
+        local = self._ring_member.ownership.initial.ring_id
         return self.is_superseded or entry.ring_id != local or (before is not None and before.ring_id != local)
 
     def _ranges_changed(self, entries: Sequence[tuple[PeerName, RangeEntry]], now: float) -> None:
-        if self._member is not None:
-            self._member.ranges_changed(entries, now)
+        if self._ring_member is not None:
+            self._ring_member.ranges_changed(entries, now)
             return
         for owner, entry in entries:
             self._early_ranges[owner, entry.block] = entry
@@ -368,9 +368,9 @@ class IpamCore(IpamStatus):
     # --- getting a ring ----------------------------------------------------------------------------------------------
 
     def _join_ring(self, initial: InitialAllocation) -> RingMember:
-        self._member = RingMember(self, initial, self.startup_sync, self._outbox, self._rng)
-        self.ownership = self._member.ownership
-        return self._member
+        self._ring_member = RingMember(self, initial, self.startup_sync, self._outbox, self._rng)
+        self.ownership = self._ring_member.ownership
+        return self._ring_member
 
     def _join_or_create_ring(self, now: float) -> None:
         """Join the ring of the other peers, or help to create one."""
@@ -381,7 +381,7 @@ class IpamCore(IpamStatus):
         is_new = not self.bootstrap.has_known_ring()
         member = self._join_ring(initial)
         member.join(now)
-        if isinstance(self._init, SeedMode):
+        if isinstance(self._init_mode, SeedMode):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
             self.startup_sync.start(now)  # a previous process of this peer may have owned a part of the ring
@@ -396,10 +396,10 @@ class IpamCore(IpamStatus):
         """Process pending requests and expired timers, and return all effects of the event."""
         if self.startup_sync.has_timed_out(now):
             self._finish_sync()
-        if self._member is None:
+        if self._ring_member is None:
             self._join_or_create_ring(now)
-        if self._member is not None:
-            self._member.process_requests_and_timers(now)
+        if self._ring_member is not None:
+            self._ring_member.process_requests_and_timers(now)
         return self._outbox.drain()
 
     def _finish_sync(self) -> None:
@@ -407,5 +407,5 @@ class IpamCore(IpamStatus):
         self._schedule_request_retry()
 
     def _schedule_request_retry(self) -> None:
-        if self._member is not None:
-            self._member.should_retry_requests = True
+        if self._ring_member is not None:
+            self._ring_member.should_retry_requests = True

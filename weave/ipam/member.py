@@ -66,19 +66,19 @@ class RingMember:
         self._startup_sync = startup_sync
         self._outbox = outbox
         self._space_grants = SpaceGranter(core.me, self.ownership, lambda: core.reachable)
-        self._advertisement = RingAdvertiser(
+        self._ring_advertiser = RingAdvertiser(
             initial, GossipKeyCodec(core.address_range), core.bootstrap, core.space, outbox
         )
 
     def start(self, now: float) -> None:
         """Resume after a restart: quarantine the ranges taken over from dead peers, and gossip this peer's ranges."""
         self.takeovers.quarantine_taken_ranges(now)
-        self._advertisement.start(now)
+        self._ring_advertiser.start(now)
         self.ownership.publish_ranges()
 
     def join(self, now: float) -> None:
         """Join a ring for the first time."""
-        self._advertisement.start(now)
+        self._ring_advertiser.start(now)
 
     def may_allocate(self) -> bool:
         """Return whether this peer may allocate addresses and grant space."""
@@ -91,7 +91,7 @@ class RingMember:
             self._core.space.deadline(),
             self.takeovers.deadline(),
             self.handover.deadline(),
-            self._advertisement.next_publish_at(),
+            self._ring_advertiser.next_publish_at(),
         )
         return min(deadline, self.space_requests.deadline()) if self.may_allocate() else deadline
 
@@ -110,7 +110,7 @@ class RingMember:
             self._send(query[0], RingViewRequest(query[1], self._core.me))
         if self.may_allocate():
             self._serve_pending(now)
-        self._advertisement.publish(now)
+        self._ring_advertiser.publish(now)
 
     def leave(self, request: int, now: float) -> None:
         """Start handing this peer's address ranges over to another peer, and reject the pending requests."""

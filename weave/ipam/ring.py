@@ -79,10 +79,10 @@ class Ring:
         self.initial = initial
         self.written = 0
         """The number of blocks that were written since the initial allocation."""
-        self._by_size: dict[int, dict[int, Range]] = {}
-        self._sizes: list[int] = []
+        self._ranges_by_size: dict[int, dict[int, Range]] = {}
+        self._block_sizes: list[int] = []
         self._segments: tuple[RingSegment, ...] | None = None
-        self._starts: list[int] = []
+        self._segment_starts: list[int] = []
         for block, owner in initial.initial_blocks():
             self._put(Range(block, owner, 0, owner))
 
@@ -97,12 +97,12 @@ class Ring:
 
     def get(self, block: AddressBlock) -> Range | None:
         """Return the ring record for exactly this address block, or None."""
-        return self._by_size.get(block.size, {}).get(block.start)
+        return self._ranges_by_size.get(block.size, {}).get(block.start)
 
     def range_at(self, address: int) -> Range:
         """Return the most specific ring record that contains an address. That record determines the address's owner."""
-        for size in self._sizes:
-            range_ = self._by_size[size].get(address & -size)
+        for size in self._block_sizes:
+            range_ = self._ranges_by_size[size].get(address & -size)
             if range_ is not None:
                 return range_
         raise AssertionError(f"{address} is outside the address range of the IPAM ring")
@@ -111,13 +111,13 @@ class Ring:
         """Return all segments of the ring, sorted by address."""
         if self._segments is None:
             self._segments = tuple(self._compute_segments())
-            self._starts = [segment.start for segment in self._segments]
+            self._segment_starts = [segment.start for segment in self._segments]
         return self._segments
 
     def segments_between(self, low: int, high: int) -> Iterator[RingSegment]:
         """Yield the segments that overlap the interval from `low` to `high`, unclipped."""
         segments = self.segments()
-        index = max(0, bisect_right(self._starts, low) - 1)
+        index = max(0, bisect_right(self._segment_starts, low) - 1)
         while index < len(segments) and segments[index].start < high:
             if segments[index].end > low:
                 yield segments[index]
@@ -129,7 +129,7 @@ class Ring:
 
     def ranges(self) -> list[Range]:
         """Return the ring records written since the initial allocation, sorted by address."""
-        written = [range_ for by_start in self._by_size.values() for range_ in by_start.values() if range_.version]
+        written = [range_ for by_start in self._ranges_by_size.values() for range_ in by_start.values() if range_.version]
         return sorted(written, key=lambda range_: (range_.block.start, -range_.block.size))
 
     def overlapping_ranges(self, low: int, high: int, max_count: int) -> list[Range]:
@@ -167,10 +167,10 @@ class Ring:
         ]
 
     def _put(self, new: Range) -> None:
-        by_start = self._by_size.get(new.block.size)
+        by_start = self._ranges_by_size.get(new.block.size)
         if by_start is None:
-            by_start = self._by_size[new.block.size] = {}
-            self._sizes = sorted(self._by_size)
+            by_start = self._ranges_by_size[new.block.size] = {}
+            self._block_sizes = sorted(self._ranges_by_size)
         by_start[new.block.start] = new
         self._segments = None
 
@@ -180,7 +180,7 @@ class Ring:
         `stack` holds the nested blocks that contain the current address. Each block is paired with the number of times
         that it or an enclosing block was taken over from a dead peer.
         """
-        everything = [range_ for by_start in self._by_size.values() for range_ in by_start.values()]
+        everything = [range_ for by_start in self._ranges_by_size.values() for range_ in by_start.values()]
         everything.sort(key=lambda range_: (range_.block.start, -range_.block.size))
         position = self.address_range.start
         stack: list[tuple[Range, int]] = []

@@ -95,13 +95,13 @@ class IpamService:
         self._publish = publish
         self._send = send
         self._effects: deque[Effect] = deque()
-        self._calls: dict[int, _PendingRequest] = {}
+        self._pending_requests: dict[int, _PendingRequest] = {}
         self._next_request = 1
-        self._work = trio.Event()
+        self._effects_queued = trio.Event()
         self._wakeup = trio.Event()
         self._sleeps_until = inf
-        self._early: list[Callable[[IpamCore, float], list[Effect]]] = []
-        self._rate = RateLimit()
+        self._calls_before_start: list[Callable[[IpamCore, float], list[Effect]]] = []
+        self._log_rate_limit = RateLimit()
         self._store_error: CannotStore | None = None
         """The error of the last commit, while the disk rejects writes."""
         self._status = ""
@@ -115,8 +115,8 @@ class IpamService:
         core = self._make_core({table: await self._store.read(table) for table in self._tables})
         self.core = core
         self._queue_effects(core, core.start(trio.current_time()))
-        early = self._early
-        self._early = []
+        early = self._calls_before_start
+        self._calls_before_start = []
         for event in early:
             self._queue_effects(core, event(core, trio.current_time()))
         async with trio.open_nursery() as nursery:
@@ -255,7 +255,7 @@ class IpamService:
     def _dispatch(self, event: Callable[[IpamCore, float], list[Effect]]) -> None:
         """Pass an event to the allocator's state machine, or queue it until the state file has been read."""
         if self.core is None:
-            self._early.append(event)
+            self._calls_before_start.append(event)
         else:
             self._queue_effects(self.core, event(self.core, trio.current_time()))
 
@@ -263,14 +263,14 @@ class IpamService:
         self._effects.extend(effects)
         needs_no_disk = self._store_error is not None and not any(isinstance(effect, Persist) for effect in effects)
         for effect in effects:
-            if isinstance(effect, RequestCompleted) and effect.request in self._calls:
-                call = self._calls[effect.request]
+            if isinstance(effect, RequestCompleted) and effect.request in self._pending_requests:
+                call = self._pending_requests[effect.request]
                 call.outcome = effect.outcome
                 call.is_decided = True
                 if needs_no_disk:
                     self._complete_request(effect.request, effect.outcome)
         if effects:
-            self._work.set()
+            self._effects_queued.set()
         is_report_due = trio.current_time() >= self._reported_at + STATUS_INTERVAL_S
         if core.deadline() < self._sleeps_until or is_report_due:
             self._wakeup.set()
@@ -288,7 +288,7 @@ class IpamService:
         request = self._next_request
         call = _PendingRequest()
         self._next_request += 1
-        self._calls[request] = call
+        self._pending_requests[request] = call
         self._queue_effects(core, submit(core, request, trio.current_time()))
         return request, call
 
@@ -319,7 +319,7 @@ class IpamService:
 
     def _abandon(self, request: int, call: _PendingRequest) -> None:
         """Cancel a request, unless the allocator has already answered it."""
-        if call.is_decided or self._calls.pop(request, None) is None:
+        if call.is_decided or self._pending_requests.pop(request, None) is None:
             return
         call.outcome = EnvironmentFailure("the request for this address was cancelled")
         call.done.set()
@@ -330,8 +330,8 @@ class IpamService:
     async def _run_effects(self) -> None:
         """Execute the allocator's queued I/O actions. Database writes come first, in one transaction."""
         while True:
-            await self._work.wait()
-            self._work = trio.Event()
+            await self._effects_queued.wait()
+            self._effects_queued = trio.Event()
             batch = list(self._effects)
             self._effects.clear()
             rows = [change for effect in batch if isinstance(effect, Persist) for change in effect.changes]
@@ -370,7 +370,7 @@ class IpamService:
         The uncommitted rows stay queued. When the disk recovers, they are stored, followed by the changes that release
         the rolled-back IPs.
         """
-        for request in [request for request, call in self._calls.items() if call.is_decided]:
+        for request in [request for request, call in self._pending_requests.items() if call.is_decided]:
             self._complete_request(request, failure)
         later = [change for effect in self._effects if isinstance(effect, Persist) for change in effect.changes]
         core = self._require_core()
@@ -397,18 +397,18 @@ class IpamService:
         try:
             self._publish(key, value)
         except LocalError as exc:
-            held_back = self._rate.admit("publish", trio.current_time())
+            held_back = self._log_rate_limit.admit("publish", trio.current_time())
             if held_back is not None:
                 log.warning("cannot gossip an IPAM entry to peers", extra=fields(reason=str(exc), held_back=held_back))
 
     def _complete_request(self, request: int, outcome: Outcome | EnvironmentFailure) -> None:
-        call = self._calls.pop(request, None)
+        call = self._pending_requests.pop(request, None)
         if call is not None:
             call.outcome = outcome
             call.done.set()
 
     def _fail_all_requests(self, failure: EnvironmentFailure) -> None:
-        for request in list(self._calls):
+        for request in list(self._pending_requests):
             self._complete_request(request, failure)
 
     # --- time ------------------------------------------------------------------------------------------------------

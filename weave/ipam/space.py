@@ -60,17 +60,17 @@ class AddressPool:
         self.may_be_copy = False
         """Whether another machine may have a copy of the state file; see `mark_shared_with_clone`."""
         self._taken_over = IntervalSet()
-        self._reversed = IntervalSet()
-        self._forward = IntervalSet()
+        self._descending_space = IntervalSet()
+        self._ascending_space = IntervalSet()
         """The owned space that is allocated in the normal direction, not reversed by a takeover."""
-        self._copied = IntervalSet()
-        self._used: dict[int, Allocation] = {}
-        self._by_owner: dict[str, dict[int, int]] = {}
+        self._space_shared_with_clone = IntervalSet()
+        self._allocations_by_address: dict[int, Allocation] = {}
+        self._addresses_by_owner: dict[str, dict[int, int]] = {}
         self._reuse_delays: list[tuple[float, int]] = []
         self._blocked_until: dict[int, float] = {}
-        self._quarantined: list[tuple[float, int, int]] = []
-        self._suspect: list[tuple[float, int, int]] = []
-        self._announced: dict[int, frozenset[PeerName]] = {}
+        self._quarantines: list[tuple[float, int, int]] = []
+        self._possibly_used_intervals: list[tuple[float, int, int]] = []
+        self._announcers_by_address: dict[int, frozenset[PeerName]] = {}
         """The addresses that other hosts announce, each with the announcing peers."""
 
     # --- reading -------------------------------------------------------------------------------------------------
@@ -78,42 +78,42 @@ class AddressPool:
     @property
     def allocated_count(self) -> int:
         """Return the number of addresses in use."""
-        return len(self._used)
+        return len(self._allocations_by_address)
 
     def allocation(self, address: int) -> Allocation | None:
         """Return the allocation of an address, or None."""
-        return self._used.get(address)
+        return self._allocations_by_address.get(address)
 
     def addresses_of(self, owner_id: str) -> dict[int, int]:
         """Return the IPs allocated to `owner_id` (usually a container ID), with their prefix lengths."""
-        return self._by_owner.get(owner_id, {})
+        return self._addresses_by_owner.get(owner_id, {})
 
     def allocations(self) -> Iterator[tuple[int, Allocation]]:
         """Yield all allocated addresses with their allocations, sorted."""
-        for address in sorted(self._used):
-            yield address, self._used[address]
+        for address in sorted(self._allocations_by_address):
+            yield address, self._allocations_by_address[address]
 
     def owner_ids(self) -> list[str]:
         """Return the owner IDs (usually container IDs) that have an allocated IP, sorted."""
-        return sorted(self._by_owner)
+        return sorted(self._addresses_by_owner)
 
     def peers_using_address(self, address: int) -> frozenset[PeerName]:
         """Return the remote peers that announce this address as in use."""
-        return self._announced.get(address, NO_PEERS)
+        return self._announcers_by_address.get(address, NO_PEERS)
 
     def announced_addresses(self) -> Iterator[tuple[int, frozenset[PeerName]]]:
         """Yield each address that remote peers announce as in use, with those peers, in address order."""
-        for address in sorted(self._announced):
-            yield address, self._announced[address]
+        for address in sorted(self._announcers_by_address):
+            yield address, self._announcers_by_address[address]
 
     @property
     def quarantined_intervals(self) -> tuple[tuple[float, int, int], ...]:
         """Return the quarantined intervals as (expiry time, start, end)."""
-        return tuple(self._quarantined)
+        return tuple(self._quarantines)
 
     def is_quarantined(self, address: int) -> bool:
         """Return whether an IP is temporarily unavailable because its range was just taken over from a dead peer."""
-        return _is_temporarily_excluded(self._quarantined, address)
+        return _is_temporarily_excluded(self._quarantines, address)
 
     # --- choosing ------------------------------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class AddressPool:
         address = self._choose_free(
             low,
             high,
-            lambda candidate: skip(candidate) or self._copied.interval_containing(candidate),
+            lambda candidate: skip(candidate) or self._space_shared_with_clone.interval_containing(candidate),
             from_top=from_top,
         )
         if address is None:
@@ -169,7 +169,7 @@ class AddressPool:
         address = self._first_non_excluded_ip(
             low,
             high,
-            lambda candidate: skip(candidate) or self._reversed.interval_containing(candidate),
+            lambda candidate: skip(candidate) or self._descending_space.interval_containing(candidate),
             from_top=from_top,
         )
         if address is not None:
@@ -177,7 +177,7 @@ class AddressPool:
         return self._first_non_excluded_ip(
             low,
             high,
-            lambda candidate: skip(candidate) or self._forward.interval_containing(candidate),
+            lambda candidate: skip(candidate) or self._ascending_space.interval_containing(candidate),
             from_top=not from_top,
         )
 
@@ -215,11 +215,11 @@ class AddressPool:
 
         Such an interval was taken over from a dead peer, or comes from a copied state file.
         """
-        return self._taken_over.interval_containing(address) or self._copied.interval_containing(address)
+        return self._taken_over.interval_containing(address) or self._space_shared_with_clone.interval_containing(address)
 
     def _conflict_free_intervals(self, start: int, end: int) -> IntervalSet:
         unshared = IntervalSet([(start, end)])
-        for part in (*self._taken_over.intervals_between(start, end), *self._copied.intervals_between(start, end)):
+        for part in (*self._taken_over.intervals_between(start, end), *self._space_shared_with_clone.intervals_between(start, end)):
             unshared.remove(*part)
         return unshared
 
@@ -227,8 +227,8 @@ class AddressPool:
 
     def allocate(self, address: int, allocation: Allocation) -> None:
         """Mark an address as allocated, even if it is outside this peer's IP ranges."""
-        self._used[address] = allocation
-        self._by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix_length
+        self._allocations_by_address[address] = allocation
+        self._addresses_by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix_length
         self._blocked_until.pop(address, None)
         self.reserved.pop(address, None)
         self.free.remove(address, address + 1)
@@ -237,12 +237,12 @@ class AddressPool:
 
     def release(self, address: int, until: float) -> None:
         """Release an IP, and block its reuse until the time `until`."""
-        owner_id = self._used.pop(address).owner_id
+        owner_id = self._allocations_by_address.pop(address).owner_id
         self.unowned.discard(address)
-        local = self._by_owner[owner_id]
+        local = self._addresses_by_owner[owner_id]
         del local[address]
         if not local:
-            del self._by_owner[owner_id]
+            del self._addresses_by_owner[owner_id]
         self._delay_reuse(address, until)
 
     def reserve_for_peer(self, address: int, peer: PeerName) -> None:
@@ -261,19 +261,19 @@ class AddressPool:
     def set_announcing_peers(self, address: int, peers: frozenset[PeerName]) -> None:
         """Set the remote peers that announce an address as in use; with no peers, the address is free again."""
         if peers:
-            self._announced[address] = peers
+            self._announcers_by_address[address] = peers
             self.free.remove(address, address + 1)
-        elif self._announced.pop(address, None) is not None:
+        elif self._announcers_by_address.pop(address, None) is not None:
             self._free_if_unused(address)
 
     def quarantine(self, start: int, end: int, until: float) -> None:
         """Block allocation of the addresses from `start` up to (excluding) `end` until `until`."""
-        self._quarantined.append((until, start, end))
+        self._quarantines.append((until, start, end))
         self.free.remove(start, end)
 
     def mark_possibly_used(self, start: int, end: int, until: float) -> None:
         """Skip possibly used IPs in automatic allocation until the time `until`. They can still be claimed."""
-        self._suspect.append((until, start, end))
+        self._possibly_used_intervals.append((until, start, end))
         self.free.remove(start, end)
 
     def set_owned_segments(self, segments: Sequence[RingSegment]) -> None:
@@ -282,20 +282,20 @@ class AddressPool:
         self._taken_over = IntervalSet(
             (segment.start, segment.end) for segment in segments if segment.range.is_taken_over
         )
-        self._reversed = IntervalSet((segment.start, segment.end) for segment in segments if segment.takeover_count % 2)
-        self._forward = IntervalSet(
+        self._descending_space = IntervalSet((segment.start, segment.end) for segment in segments if segment.takeover_count % 2)
+        self._ascending_space = IntervalSet(
             (segment.start, segment.end) for segment in segments if not segment.takeover_count % 2
         )
         if owned == self.owned:
             return
         self.owned = owned
-        self.unowned = {address for address in self._used if address not in owned}
+        self.unowned = {address for address in self._allocations_by_address if address not in owned}
         self._rebuild_free_set()
 
     def mark_shared_with_clone(self) -> None:
         """Record that a clone with a copy of the state file may allocate from this peer's ranges."""
         self.may_be_copy = True
-        self._copied = IntervalSet(self.owned)
+        self._space_shared_with_clone = IntervalSet(self.owned)
 
     def free_expired_exclusions(self, now: float) -> bool:
         """Free the addresses whose temporary exclusion has expired; return whether any address was freed."""
@@ -306,11 +306,11 @@ class AddressPool:
                 del self._blocked_until[address]
                 self._free_if_unused(address)
                 has_freed = True
-        quarantined = _unexpired_exclusions(self._quarantined, now)
-        suspect = _unexpired_exclusions(self._suspect, now)
-        if len(quarantined) + len(suspect) != len(self._quarantined) + len(self._suspect):
-            self._quarantined = quarantined
-            self._suspect = suspect
+        quarantined = _unexpired_exclusions(self._quarantines, now)
+        suspect = _unexpired_exclusions(self._possibly_used_intervals, now)
+        if len(quarantined) + len(suspect) != len(self._quarantines) + len(self._possibly_used_intervals):
+            self._quarantines = quarantined
+            self._possibly_used_intervals = suspect
             self._rebuild_free_set()
             has_freed = True
         return has_freed
@@ -318,7 +318,7 @@ class AddressPool:
     def deadline(self) -> float:
         """Return the time at which the next temporary exclusion of an address expires."""
         first = self._reuse_delays[0][0] if self._reuse_delays else inf
-        return min([first, *(until for until, _, _ in (*self._quarantined, *self._suspect))])
+        return min([first, *(until for until, _, _ in (*self._quarantines, *self._possibly_used_intervals))])
 
     def _delay_reuse(self, address: int, until: float) -> None:
         if address in self.owned:
@@ -328,13 +328,13 @@ class AddressPool:
     def _is_used_remotely(self, address: int) -> bool:
         """Return whether another host uses, or may use, an address."""
         return (
-            address in self._announced
-            or _is_temporarily_excluded(self._quarantined, address)
-            or _is_temporarily_excluded(self._suspect, address)
+            address in self._announcers_by_address
+            or _is_temporarily_excluded(self._quarantines, address)
+            or _is_temporarily_excluded(self._possibly_used_intervals, address)
         )
 
     def _free_if_unused(self, address: int) -> None:
-        known: Iterable[Collection[int]] = (self._used, self._blocked_until, self.reserved)
+        known: Iterable[Collection[int]] = (self._allocations_by_address, self._blocked_until, self.reserved)
         if (
             address in self.owned
             and not self._is_used_remotely(address)
@@ -344,9 +344,9 @@ class AddressPool:
 
     def _rebuild_free_set(self) -> None:
         self.free = IntervalSet(self.owned)
-        for address in (*self._used, *self._blocked_until, *self.reserved, *self._announced):
+        for address in (*self._allocations_by_address, *self._blocked_until, *self.reserved, *self._announcers_by_address):
             self.free.remove(address, address + 1)
-        for _, start, end in (*self._quarantined, *self._suspect):
+        for _, start, end in (*self._quarantines, *self._possibly_used_intervals):
             self.free.remove(start, end)
 
 

@@ -22,14 +22,14 @@ class ApiBackoff:
         self.may_be_starting = True
         """No watch has succeeded since this process started, or since the server failed or closed a watch early."""
         self._rng = rng
-        self._next = limits.FIRST_RETRY_S
+        self._next_delay_s = limits.FIRST_RETRY_S
         self._is_unreachable = False
         """The last request got no response."""
 
     def record_response(self) -> None:
         """Record a response; the first response after an outage resets the backoff."""
         if self._is_unreachable:
-            self._next = limits.FIRST_RETRY_S
+            self._next_delay_s = limits.FIRST_RETRY_S
         self._is_unreachable = False
 
     def record_failure(self, status: int | None) -> None:
@@ -45,14 +45,14 @@ class ApiBackoff:
 
     def record_success(self) -> None:
         """Record a successful watch, and reset the backoff."""
-        self._next = limits.FIRST_RETRY_S
+        self._next_delay_s = limits.FIRST_RETRY_S
         self.may_be_starting = False
 
     def delay_after_failure(self, min_s: float = 0.0, max_s: float | None = None) -> float:
         """Return the seconds to wait before retrying a failed request, and increase the backoff."""
         longest = limits.MAX_UNREACHABLE_RETRY_S if self._is_unreachable else limits.MAX_RETRY_S
-        delay = min(self._next, longest if max_s is None else max_s) * self._rng.uniform(*limits.JITTER)
-        self._next = min(self._next * limits.GROWTH, limits.MAX_RETRY_S)
+        delay = min(self._next_delay_s, longest if max_s is None else max_s) * self._rng.uniform(*limits.JITTER)
+        self._next_delay_s = min(self._next_delay_s * limits.GROWTH, limits.MAX_RETRY_S)
         return max(delay, min_s)
 
     def delay_after_auth_failure(self) -> float:

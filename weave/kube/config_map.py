@@ -23,7 +23,7 @@ class SingleKeyConfigMap:
     def __init__(self, client: KubeClient, namespace: str, name: str, key: str) -> None:
         self.name = f"{namespace}/{name}"
         self._client = client
-        self._meta: dict[str, object] = {"name": name, "namespace": namespace}
+        self._metadata: dict[str, object] = {"name": name, "namespace": namespace}
         self._collection_path = CONFIG_MAPS.path(namespace)
         self._api_path = CONFIG_MAPS.path(namespace, name)
         self._key = key
@@ -40,12 +40,12 @@ class SingleKeyConfigMap:
         value: dict[str, object] = {
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": self._meta,
+            "metadata": self._metadata,
             "data": {self._key: content},
         }
         try:
             if version:
-                value["metadata"] = {**self._meta, "resourceVersion": version}
+                value["metadata"] = {**self._metadata, "resourceVersion": version}
                 await self._client.replace(self._api_path, value)
             else:
                 await self._client.create(self._collection_path, value)

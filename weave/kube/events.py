@@ -85,12 +85,12 @@ class EventPoster:
         self._client = client
         self._component = component
         self._host = host
-        self._limit = RateLimit(limits.EVENT_BURST, limits.EVENT_INTERVAL_S)
+        self._rate_limit = RateLimit(limits.EVENT_BURST, limits.EVENT_INTERVAL_S)
         self._send, self._receive = trio.open_memory_channel[KubeEvent](MAX_WAITING)
 
     def report(self, event: KubeEvent) -> bool:
         """Queue an event without blocking; return False if the queue is full or the event is rate-limited."""
-        if self._limit.admit(event.reason, trio.current_time()) is None:
+        if self._rate_limit.admit(event.reason, trio.current_time()) is None:
             self.dropped += 1
             return False
         try:

@@ -120,16 +120,16 @@ class Reflector:
         self._kind = kind
         self._rng = rng
         self._may_be_absent = may_be_absent
-        self._versions: dict[str, str] = {}
-        self._seen: set[str] = set()
-        self._continuation = ""
+        self._resource_versions: dict[str, str] = {}
+        self._listed_keys: set[str] = set()
+        self._continue_token = ""
         self._missed_since: float | None = None
         """The time at which the API server first reported the kind as not installed."""
-        self._page = limits.PAGE_OBJECTS
+        self._page_size = limits.PAGE_OBJECTS
         self._stale_lists = 0
         self._page_failures = 0
         """The number of failed requests for the current page."""
-        self._version = ""
+        self._resource_version = ""
         """The last resource version seen; empty if a list is needed."""
         self._must_compare = False
         """The server's resource version must be checked for a rollback (etcd restore) before the next watch."""
@@ -138,13 +138,13 @@ class Reflector:
         self._backoff = ApiBackoff(rng)
         self._was_outdated = False
         """The server reported a version as expired, and no watch has succeeded since."""
-        self._next: Action = ListRequest(self._page, "", CACHED)
-        self._state: WatchHealth | None = None
+        self._next_action: Action = ListRequest(self._page_size, "", CACHED)
+        self._health: WatchHealth | None = None
 
     @property
     def next_action(self) -> Action:
         """Return the reflector's next step: list, watch, compare resource versions, or wait."""
-        return self._next
+        return self._next_action
 
     @property
     def is_watching(self) -> bool:
@@ -158,19 +158,19 @@ class Reflector:
         items = as_mapping(page).get("items")
         if not isinstance(items, list) and items is not None:
             return self.handle_failure(ApiFailure(f"listing {self._kind}", None, "the response is not a list"), now)
-        if len(self._seen) + len(as_list(items)) > limits.MAX_OBJECTS:
+        if len(self._listed_keys) + len(as_list(items)) > limits.MAX_OBJECTS:
             many = f"there are more than {limits.MAX_OBJECTS} objects"
             return self.handle_failure(ApiFailure(f"listing {self._kind}", TOO_LARGE, many), now)
         changes: list[Change] = []
         for entry in as_list(items):
             key = self._upsert_object(entry, changes)
             if key is not None:
-                self._seen.add(key)
+                self._listed_keys.add(key)
         self._page_failures = 0
-        self._continuation = as_text(metadata(page).get("continue"))
-        if self._continuation:
+        self._continue_token = as_text(metadata(page).get("continue"))
+        if self._continue_token:
             self._backoff.record_response()
-            self._next = ListRequest(self._page, self._continuation)
+            self._next_action = ListRequest(self._page_size, self._continue_token)
             return changes
         return [*changes, *self._finish_list(resource_version_of(page), now)]
 
@@ -181,20 +181,20 @@ class Reflector:
             )
         self._backoff.record_response()
         deleted = self._delete_unlisted_objects()
-        self._version = version
+        self._resource_version = version
         self._missed_since = None
         self._stale_lists = 0
-        self._page = self._page or limits.PAGE_OBJECTS
+        self._page_size = self._page_size or limits.PAGE_OBJECTS
         self._must_compare = False
         self._request_watch()
         self.is_synced = True
         return [*deleted, InitialListDone(), *self._report_health(self._healthy_state())]
 
     def _delete_unlisted_objects(self) -> list[Change]:
-        deleted = sorted(self._versions.keys() - self._seen)
+        deleted = sorted(self._resource_versions.keys() - self._listed_keys)
         for key in deleted:
-            del self._versions[key]
-        self._seen.clear()
+            del self._resource_versions[key]
+        self._listed_keys.clear()
         return [ObjectDeleted(key) for key in deleted]
 
     # --- outcomes of a watch -------------------------------------------------------------------------------------
@@ -237,7 +237,7 @@ class Reflector:
     def _advance_resource_version(self, value: object) -> None:
         version = resource_version_of(value)
         if version:
-            self._version = version
+            self._resource_version = version
             self._had_event = True
             self._record_success()
 
@@ -247,11 +247,11 @@ class Reflector:
         if key is None or not version or not isinstance(value, dict):
             self.skipped += 1
             return None
-        if key not in self._versions and len(self._versions) >= limits.MAX_OBJECTS:
+        if key not in self._resource_versions and len(self._resource_versions) >= limits.MAX_OBJECTS:
             self.skipped += 1
             return None
-        if self._versions.get(key) != version:
-            self._versions[key] = version
+        if self._resource_versions.get(key) != version:
+            self._resource_versions[key] = version
             changes.append(Upsert(key, value))
         return key
 
@@ -259,7 +259,7 @@ class Reflector:
         key = key_of(value)
         if key is None:
             self.skipped += 1
-        elif self._versions.pop(key, None) is not None:
+        elif self._resource_versions.pop(key, None) is not None:
             changes.append(ObjectDeleted(key))
 
     def handle_watch_closed(self, now: float) -> list[Change]:
@@ -267,7 +267,7 @@ class Reflector:
         opened = self._opened_at
         self._opened_at = None
         lasted = 0.0 if opened is None else now - opened
-        requested_s = self._next.timeout_s if isinstance(self._next, WatchRequest) else 0
+        requested_s = self._next_action.timeout_s if isinstance(self._next_action, WatchRequest) else 0
         self._must_compare = not self._had_event or lasted < requested_s
         is_success = opened is not None and (self._had_event or lasted >= limits.STABLE_WATCH_S)
         if is_success:
@@ -292,9 +292,9 @@ class Reflector:
             )
         self._backoff.record_response()
         self._must_compare = False
-        if _is_older(current, self._version):
+        if _is_older(current, self._resource_version):
             self._relist()
-            self._next = ListRequest(self._page, "")
+            self._next_action = ListRequest(self._page_size, "")
         else:
             self._request_watch()
         return []
@@ -315,7 +315,7 @@ class Reflector:
             self._relist()
             if self._may_be_absent and self._is_crd_uninstalled(now):
                 return self._handle_missing_resource(now)
-        if self._continuation:
+        if self._continue_token:
             self._handle_page_failure(status)
         if status in DENIED or status == NOT_FOUND:
             self._wait_until(now + self._backoff.delay_after_auth_failure())
@@ -328,14 +328,14 @@ class Reflector:
 
     def _handle_expired_version(self, now: float) -> list[Change]:
         """List again after HTTP 410 (resource version too old): immediately the first time, then with backoff."""
-        if self._continuation:
+        if self._continue_token:
             self._count_pagination_failure()
-        is_first = bool(self._version) and not self._was_outdated
+        is_first = bool(self._resource_version) and not self._was_outdated
         self._was_outdated = True
         self._relist()
         self._had_event = False
         if is_first:
-            self._next = ListRequest(self._page, "")
+            self._next_action = ListRequest(self._page_size, "")
         else:
             self._back_off(now)
         return []
@@ -352,14 +352,14 @@ class Reflector:
     def _count_pagination_failure(self) -> None:
         self._stale_lists += 1
         if self._stale_lists >= limits.MAX_STALE_PAGES:
-            self._page = 0
+            self._page_size = 0
 
     def _handle_oversized_response(self) -> None:
         """List again after an oversized response, with smaller pages unless that response came from the watch cache."""
-        before = self._page or limits.PAGE_OBJECTS
-        was_cached = isinstance(self._next, ListRequest) and self._next.resource_version == CACHED
+        before = self._page_size or limits.PAGE_OBJECTS
+        was_cached = isinstance(self._next_action, ListRequest) and self._next_action.resource_version == CACHED
         self._relist()
-        self._page = before if was_cached else max(1, before // 4)
+        self._page_size = before if was_cached else max(1, before // 4)
 
     def _is_crd_uninstalled(self, now: float) -> bool:
         """Return whether an HTTP 404 means that the CRD was uninstalled, rather than that the API server is starting.
@@ -370,7 +370,7 @@ class Reflector:
         """
         if self._missed_since is None:
             self._missed_since = now
-        return not self._versions or now - self._missed_since >= limits.DENIED_RETRY_S
+        return not self._resource_versions or now - self._missed_since >= limits.DENIED_RETRY_S
 
     def _handle_missing_resource(self, now: float) -> list[Change]:
         deleted = self._delete_unlisted_objects()
@@ -394,10 +394,10 @@ class Reflector:
 
     def _relist(self) -> None:
         self.relists += 1
-        self._version = ""
-        self._continuation = ""
+        self._resource_version = ""
+        self._continue_token = ""
         self._page_failures = 0
-        self._seen.clear()
+        self._listed_keys.clear()
 
     def _record_success(self) -> None:
         """Record a successful watch."""
@@ -408,22 +408,22 @@ class Reflector:
         self._wait_until(now + self._backoff.delay_after_failure(at_least_s))
 
     def _wait_until(self, until: float) -> None:
-        self._next = WaitUntil(until)
+        self._next_action = WaitUntil(until)
 
     def _request_watch(self) -> None:
         timeout = int(self._rng.uniform(*limits.WATCH_S))
-        self._next = WatchRequest(self._version, timeout, timeout + limits.WATCH_GRACE_S)
+        self._next_action = WatchRequest(self._resource_version, timeout, timeout + limits.WATCH_GRACE_S)
 
     def end_backoff(self) -> None:
         """Resume after the backoff delay."""
         self._resume()
 
     def _resume(self) -> None:
-        if not self._version:
-            is_first = not self.is_synced and not self.relists and not self._continuation
-            self._next = ListRequest(self._page, self._continuation, CACHED if is_first else "")
+        if not self._resource_version:
+            is_first = not self.is_synced and not self.relists and not self._continue_token
+            self._next_action = ListRequest(self._page_size, self._continue_token, CACHED if is_first else "")
         elif self._must_compare:
-            self._next = ResourceVersionCheck()
+            self._next_action = ResourceVersionCheck()
         else:
             self._request_watch()
 
@@ -431,9 +431,9 @@ class Reflector:
         return WatchHealth(is_healthy=True, message=f"watching {self._kind}")
 
     def _report_health(self, state: WatchHealth) -> list[Change]:
-        if state == self._state:
+        if state == self._health:
             return []
-        self._state = state
+        self._health = state
         return [state]
 
 

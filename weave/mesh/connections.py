@@ -58,7 +58,7 @@ class Connections:
 
     def __init__(self, local_peer: PeerName) -> None:
         self._local_peer = local_peer
-        self._all: dict[int, MeshConnection] = {}
+        self._connections_by_id: dict[int, MeshConnection] = {}
         self.chosen: dict[PeerName, MeshConnection] = {}
         """The active connection to each peer: the oldest established connection."""
         self._duplicated_at: dict[PeerName, float] = {}
@@ -67,22 +67,22 @@ class Connections:
         """The uids of each peer's previous router processes, the latest last."""
 
     def __iter__(self) -> Iterator[MeshConnection]:
-        return iter(self._all.values())
+        return iter(self._connections_by_id.values())
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._connections_by_id)
 
     def get(self, connection_id: int) -> MeshConnection | None:
         """Return the connection with this ID."""
-        return self._all.get(connection_id)
+        return self._connections_by_id.get(connection_id)
 
     def add(self, connection: MeshConnection) -> None:
         """Add a new connection."""
-        self._all[connection.connection_id] = connection
+        self._connections_by_id[connection.connection_id] = connection
 
     def remove(self, connection: MeshConnection) -> None:
         """Remove a connection."""
-        del self._all[connection.connection_id]
+        del self._connections_by_id[connection.connection_id]
         if len(self.to_peer(connection.peer)) < 2:
             self._duplicated_at.pop(connection.peer, None)
         self._select_active_connection(connection.peer)
@@ -94,7 +94,7 @@ class Connections:
 
     def to_peer(self, peer: PeerName) -> list[MeshConnection]:
         """Return the connections to a peer, the oldest first."""
-        connections = [other for other in self._all.values() if other.peer == peer]
+        connections = [other for other in self._connections_by_id.values() if other.peer == peer]
         return sorted(connections, key=lambda other: other.connection_id)
 
     def stale_connections(self, connection: MeshConnection) -> list[MeshConnection]:
@@ -145,11 +145,11 @@ class Connections:
 
     def expired_connections(self, now: float) -> list[MeshConnection]:
         """Return the connections whose idle timeout has expired."""
-        return [other for other in self._all.values() if self._timeout_at(other) <= now]
+        return [other for other in self._connections_by_id.values() if self._timeout_at(other) <= now]
 
     def next_timeout_at(self) -> float:
         """Return the earliest idle deadline of all connections."""
-        return min(map(self._timeout_at, self._all.values()), default=inf)
+        return min(map(self._timeout_at, self._connections_by_id.values()), default=inf)
 
     def _timeout_at(self, connection: MeshConnection) -> float:
         """Return the time at which a connection times out for lack of received data.
@@ -167,13 +167,13 @@ class Connections:
 
     def extend_deadlines(self, now: float) -> None:
         """Extend the timeouts of all connections, because this process was suspended."""
-        for connection in self._all.values():
+        for connection in self._connections_by_id.values():
             connection.last_received_at = max(connection.last_received_at, now - limits.DEAD_AFTER_S / 2)
 
     def links(self) -> tuple[LinkRecord, ...]:
         """Return the topology links to gossip: one for each connected peer, sorted."""
         best = dict(self.chosen)
-        for connection in self._all.values():
+        for connection in self._connections_by_id.values():
             best.setdefault(connection.peer, connection)
         ordered = sorted(best.items())
         return tuple(LinkRecord(name, other.outbound, other.address, other.is_established) for name, other in ordered)
@@ -193,7 +193,7 @@ class Connections:
                 congested=other.is_congested,
                 features=other.remote.features,
             )
-            for other in sorted(self._all.values(), key=lambda other: other.connection_id)
+            for other in sorted(self._connections_by_id.values(), key=lambda other: other.connection_id)
         ]
 
     def _select_active_connection(self, peer: PeerName) -> None:

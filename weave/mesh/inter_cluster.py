@@ -34,7 +34,7 @@ class InterClusterService(MeshService):
 
     def __init__(self, local: MeshService, core: MeshCore) -> None:
         super().__init__(local._identity, core, local._config, local.gate)
-        self._local = local
+        self._local_mesh = local
         local.inter_cluster = self
 
     def _open_listeners(self) -> Sequence[trio.SocketListener]:
@@ -49,7 +49,7 @@ class InterClusterService(MeshService):
         link.keepalive_monitor = None if outbound else KeepaliveMonitor()
 
     def _new_outbound_handshake(self, stream: trio.SocketStream) -> Handshake:
-        return self._local._new_handshake(stream, initiator=True, dials_inter_cluster=True)
+        return self._local_mesh._new_handshake(stream, initiator=True, dials_inter_cluster=True)
 
 
 class InterClusterStore:

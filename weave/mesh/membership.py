@@ -47,12 +47,12 @@ class MeshMembership:
         self._effects = effects
         self._local_peer = local_peer
         self._discovery = config.discovery
-        self._departed = DepartedPeers(
+        self._departed_peers = DepartedPeers(
             [channel for _, channel in gossip.channels() if channel.durable], config.retention_by_channel
         )
-        self._excluded: frozenset[PeerName] = frozenset()
+        self._excluded_peers: frozenset[PeerName] = frozenset()
         """The departed peers whose entries are neither hashed nor offered."""
-        self._unreachable = UnreachablePeers()
+        self._unreachable_peers = UnreachablePeers()
         self.unreachable_since: dict[PeerName, float] = {}
         """When each unreachable peer was lost, oldest first. An entry outlasts the peer's gossip entries."""
         self._retained_peers: frozenset[PeerName] = frozenset()
@@ -106,9 +106,9 @@ class MeshMembership:
         self._relays.graph_changed(reach, now)
         if reach.now_reachable or reach.now_unreachable:
             self.reach_changed_at = now
-            self._exclude_from_anti_entropy(self._excluded - self._network.reachable)
-            self._unreachable.remove(reach.now_reachable)
-            self._unreachable.add(reach.now_unreachable, now)
+            self._exclude_from_anti_entropy(self._excluded_peers - self._network.reachable)
+            self._unreachable_peers.remove(reach.now_reachable)
+            self._unreachable_peers.add(reach.now_unreachable, now)
             self._record_unreachable_since(reach.now_unreachable, now)
             self._schedule_discovery(now)
         if reach.now_reachable or reach.now_unreachable or reach.has_new_peer_records:
@@ -129,23 +129,23 @@ class MeshMembership:
     def forget_unreachable(self, now: float) -> None:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
         self.forget_due = now + limits.FORGET_CHECK_S
-        self._unreachable.add(self._gossip.peers_with_expirable_state() - self._network.reachable, now)
-        self._unreachable.remove(self._retained_peers)
+        self._unreachable_peers.add(self._gossip.peers_with_expirable_state() - self._network.reachable, now)
+        self._unreachable_peers.remove(self._retained_peers)
         self.purge_departed_peers(now)
-        self.forget(self._unreachable.pop_expired(now, self._gossip.withdrawn_peers()), now)
+        self.forget(self._unreachable_peers.pop_expired(now, self._gossip.withdrawn_peers()), now)
 
     def entries_merged(self, channel: str, owners: Iterable[PeerName], now: float) -> None:
         """Record that a channel has new entries of `owners`, which may change which peers have departed."""
         replica = self._gossip.channel(channel)
         if replica.durable and not self._network.reachable.issuperset(replica.owners):
-            self._departed.unmark_departed(owners)
+            self._departed_peers.unmark_departed(owners)
             self._schedule_departed_peer_gc(now)
 
     def purge_departed_peers(self, now: float) -> None:
         """Exclude departed peers from anti-entropy, and delete their durable entries when these are due."""
         self.review_due = inf
         present = self._network.reachable.union(connection.peer for connection in self._connections)
-        departed = self._departed
+        departed = self._departed_peers
         if self._supports_departed_gc(self._local_peer):
             departed.update(present, self._gossip.withdrawn_peers(), now)
         has_older_router = not all(map(self._supports_departed_gc, self._network.reachable))
@@ -160,7 +160,7 @@ class MeshMembership:
         return record is None or COLLECTS_DEPARTED in (record.features or ())
 
     def _exclude_from_anti_entropy(self, departed: frozenset[PeerName]) -> None:
-        self._excluded = departed
+        self._excluded_peers = departed
         self._gossip.set_replicated_owners(self._network.reachable, departed)
 
     def _schedule_departed_peer_gc(self, now: float) -> None:
@@ -197,23 +197,23 @@ class UnreachablePeers:
     """The unreachable peers, each with the time at which it became unreachable."""
 
     def __init__(self) -> None:
-        self._since: dict[PeerName, float] = {}
+        self._unreachable_since: dict[PeerName, float] = {}
 
     def add(self, names: Iterable[PeerName], now: float) -> None:
         """Mark peers as unreachable; peers that are already marked keep their timestamp."""
         for name in names:
-            self._since.setdefault(name, now)
+            self._unreachable_since.setdefault(name, now)
 
     def remove(self, names: Iterable[PeerName]) -> None:
         """Stop marking these peers as unreachable."""
         for name in names:
-            self._since.pop(name, None)
+            self._unreachable_since.pop(name, None)
 
     def pop_expired(self, now: float, retired: Collection[PeerName] = ()) -> list[PeerName]:
         """Remove and return, sorted, the peers that were unreachable for too long; `retired` peers expire sooner."""
         expired = sorted(
             name
-            for name, since in self._since.items()
+            for name, since in self._unreachable_since.items()
             if now - since >= (limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S)
         )
         self.remove(expired)

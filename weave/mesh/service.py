@@ -145,12 +145,12 @@ class MeshService:
         self._config = config
         self._links: dict[int, Link] = {}
         self._next_conn = 1
-        self._half_open = 0
+        self._half_open_connections = 0
         self._timer = Timer(self.core.deadline)
         self._slept_s = total_suspend_time_s()
         """The machine's total suspended time at the last check."""
-        self._rate = RateLimit()
-        self._logged: Counter[str] = Counter()
+        self._log_rate_limit = RateLimit()
+        self._logged_rejection_counts: Counter[str] = Counter()
         """The refused entries that were logged already."""
         self._nursery: trio.Nursery | None = None
         self._early_dials: list[Dial] = []
@@ -325,7 +325,7 @@ class MeshService:
                 log.warning("cannot accept connections", extra=fields(reason=exc.strerror))
                 await trio.sleep(ACCEPT_RETRY_S)
                 continue
-            if self._half_open >= MAX_HALF_OPEN:
+            if self._half_open_connections >= MAX_HALF_OPEN:
                 self.handshake_failures["too many at once"] += 1
                 stream.socket.close()
                 continue
@@ -335,7 +335,7 @@ class MeshService:
         """Serve an inbound connection."""
         address = remote_address(stream)
         self.core.on_inbound_connection(host_of(address), trio.current_time())
-        self._half_open += 1
+        self._half_open_connections += 1
         try:
             async with stream:
                 try:
@@ -344,7 +344,7 @@ class MeshService:
                         stream, self._new_handshake(stream, initiator=False, tokens=tokens)
                     )
                 finally:
-                    self._half_open -= 1
+                    self._half_open_connections -= 1
                 if established.psk in tokens:
                     await self._redeem_invitation(stream, established, established.psk, address)
                     return
@@ -444,7 +444,7 @@ class MeshService:
         if not self.gate.accepts_message(self._links[connection_id], message):
             return
         self._apply_effects(self.core.handle_message(connection_id, message, trio.current_time()))
-        if self.core.rejection_counts.total() != self._logged.total():
+        if self.core.rejection_counts.total() != self._logged_rejection_counts.total():
             self._log_rejected_entries(connection_id)
 
     def _on_received(self, connection_id: int) -> None:
@@ -453,7 +453,7 @@ class MeshService:
     def _on_malformed(self, connection_id: int, exc: RemoteError) -> None:
         """Count and log a message that cannot be decoded; the connection stays up."""
         self.core.count_rejection("malformed message")
-        held_back = self._rate.admit(f"malformed {connection_id}", trio.current_time())
+        held_back = self._log_rate_limit.admit(f"malformed {connection_id}", trio.current_time())
         if held_back is not None:
             log.warning("message refused", extra=fields(conn=connection_id, reason=exc, held_back=held_back))
 
@@ -517,11 +517,11 @@ class MeshService:
 
     def _log_rejected_entries(self, connection_id: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""
-        fresh = self.core.rejection_counts - self._logged
-        self._logged = self.core.rejection_counts.copy()
+        fresh = self.core.rejection_counts - self._logged_rejection_counts
+        self._logged_rejection_counts = self.core.rejection_counts.copy()
         remote = next((view for view in self.core.connections() if view.connection_id == connection_id), None)
         peer = "unknown" if remote is None else remote.peer
-        held_back = self._rate.admit(f"records {peer}", trio.current_time())
+        held_back = self._log_rate_limit.admit(f"records {peer}", trio.current_time())
         if held_back is not None:
             reasons = ", ".join(f"{reason} ({count})" for reason, count in sorted(fresh.items()))
             log.warning("gossip entries refused", extra=fields(peer=peer, reason=reasons, held_back=held_back))
@@ -532,6 +532,6 @@ class MeshService:
         if isinstance(exc, HandshakeRefused) and exc.reason is RefusalReason.CLONED_IDENTITY:
             self._apply_effects(self.core.on_clone_detected(trio.current_time()))
         host = address.rpartition(":")[0] or address  # without the port, which differs for each inbound connection
-        held_back = self._rate.admit(f"{kind} {host}", trio.current_time())
+        held_back = self._log_rate_limit.admit(f"{kind} {host}", trio.current_time())
         if held_back is not None:
             log.warning("connection refused", extra=fields(address=address, reason=str(exc), held_back=held_back))

@@ -34,15 +34,15 @@ class ForwardingDriftTracker:
 
     def __init__(self, entries: ExpectedForwardingEntries) -> None:
         self._entries = entries
-        self._drifted: set[tuple[int, bytes, bytes]] = set()
+        self._drifted_entries: set[tuple[int, bytes, bytes]] = set()
 
     def __bool__(self) -> bool:
         """Return whether an FDB or neighbour entry has drifted. First pass all pending notifications to `process`."""
-        return bool(self._drifted)
+        return bool(self._drifted_entries)
 
     def clear(self) -> None:
         """Clear the recorded drift, because the caller is about to resync all FDB and neighbour entries."""
-        self._drifted = set()
+        self._drifted_entries = set()
 
     def process(self, notification: KernelReply, bridge: int, ports: frozenset[int]) -> None:
         """Record whether an FDB or neighbour notification shows drift. `ports` are the tunnel devices' ifindexes."""
@@ -62,9 +62,9 @@ class ForwardingDriftTracker:
         else:
             return
         if not is_altered:
-            self._drifted.discard(key)
-        elif len(self._drifted) < MAX_ENTRIES:
-            self._drifted.add(key)
+            self._drifted_entries.discard(key)
+        elif len(self._drifted_entries) < MAX_ENTRIES:
+            self._drifted_entries.add(key)
 
     def _has_neighbour_drift(self, entry: RawNeighbour, *, is_deleted: bool) -> bool:
         if entry.destination is None:

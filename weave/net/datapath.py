@@ -86,11 +86,11 @@ class Datapath:
         self.repairs = DriftRepairLog()
         """The recent changes by other programs that the router has reverted."""
         self._overlay = Overlay(config, mtu, netlink, where, self.repairs, WeaveFirewallTables(config, netfilter))
-        self._guard = AntiSpoofingTable(netfilter, enabled=config.guard_sources)
-        self._veth_pairs = VethPairManager(config, mtu, netlink, where, self._guard, grants, self.repairs)
+        self._source_guard = AntiSpoofingTable(netfilter, enabled=config.guard_sources)
+        self._veth_pairs = VethPairManager(config, mtu, netlink, where, self._source_guard, grants, self.repairs)
         self._exposure = BridgeAddressManager(config, self._overlay, netlink, where, self.repairs)
         self._host_firewall = HostFirewall(config, netlink, where, self.repairs)
-        self._monitor = DriftMonitor(
+        self._drift_monitor = DriftMonitor(
             netfilter,
             lambda: self._overlay.devices,
             self._overlay.table,
@@ -136,9 +136,9 @@ class Datapath:
             with (
                 closing(datapath._veth_pairs),
                 closing(datapath._overlay.snooping),
-                datapath._monitor.subscribe(),
+                datapath._drift_monitor.subscribe(),
                 datapath._overlay.firewall.table.watch_for_drift(),
-                datapath._guard.table.watch_for_drift(),
+                datapath._source_guard.table.watch_for_drift(),
             ):
                 await datapath._adopt_kernel_state()
                 yield datapath
@@ -149,7 +149,7 @@ class Datapath:
         self._veth_pairs.reconcile(self._overlay.bridge)
         self._overlay.remove_stale_bridges()
         attachments = self._veth_pairs.scan(adopting=True)
-        await self._guard.start(map(guarded_port_of, attachments))
+        await self._source_guard.start(map(guarded_port_of, attachments))
         self._veth_pairs.allow_sibling_interface_ips(attachments)
         await self._update_local_neighbours()
         log.info("datapath open", extra=fields(bridge=self._config.bridge, mtu=self.mtu, containers=len(attachments)))
@@ -193,9 +193,9 @@ class Datapath:
         only if another program has changed nftables. With `entries`, always read all forwarding entries; otherwise read
         them only if another program has changed an entry, or every ten minutes.
         """
-        entries |= self._monitor.take_forwarding_drift_flag()
+        entries |= self._drift_monitor.take_forwarding_drift_flag()
         self._underlay = None
-        listing |= self._monitor.take_ruleset_changed_flag() or self._host_firewall.has_failed
+        listing |= self._drift_monitor.take_ruleset_changed_flag() or self._host_firewall.has_failed
         if listing:
             await self._host_firewall.reconcile()  # first, because the host's firewall can block all containers
         await self._overlay.reconcile(entries=entries)
@@ -206,7 +206,7 @@ class Datapath:
             async with self._mtu_lock:  # while `set_mtu` lowers the containers, `self.mtu` is still the old MTU
                 await self._veth_pairs.set_mtu(self.mtu)
         if listing:
-            await self._guard.table.apply()
+            await self._source_guard.table.apply()
         await self._update_local_neighbours()
 
     async def links_changed(self) -> None:
@@ -214,11 +214,11 @@ class Datapath:
 
         The kernel's notifications are read only while `wait_for_drift` runs.
         """
-        await self._monitor.wait_for_port_change()
+        await self._drift_monitor.wait_for_port_change()
 
     async def wait_for_drift(self) -> None:
         """Wait until another program may have changed weave's kernel state. The caller then runs `reconcile`."""
-        await self._monitor.wait()
+        await self._drift_monitor.wait()
 
     async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
         """Replace the set of peers. Broadcasts are flooded to these peers, and VXLAN from other hosts is dropped.
@@ -311,7 +311,7 @@ class Datapath:
             elif mtu < self.mtu:
                 await self._veth_pairs.set_mtu(mtu)
                 await self._overlay.set_mtu(mtu)
-        self._monitor.notify_port_change()
+        self._drift_monitor.notify_port_change()
 
     # Containers
 
@@ -333,7 +333,7 @@ class Datapath:
         While this runs, `attach` does not wait for the neighbour entries.
         """
         async with trio.open_nursery() as nursery:
-            for task in (self._overlay.firewall.table.run, self._guard.table.run, self._local_entries.run):
+            for task in (self._overlay.firewall.table.run, self._source_guard.table.run, self._local_entries.run):
                 await nursery.start(task)
             self._is_running = True
             task_status.started()
@@ -465,7 +465,7 @@ class Datapath:
         """Remove all of weave's state from the kernel. The datapath cannot be used afterwards."""
         for attachment in self._veth_pairs.scan():
             await self._veth_pairs.detach(attachment.container, attachment.interface)
-        await self._guard.wipe()
+        await self._source_guard.wipe()
         await self._overlay.wipe()
         await self._host_firewall.wipe()
 

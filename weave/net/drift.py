@@ -78,13 +78,13 @@ class DriftMonitor:
         self._nftables = nftables
         self._has_ruleset_changed = False
         self._firewall_drift = trio.Event()
-        self._route: socket.socket
+        self._rtnetlink_socket: socket.socket
 
     @contextmanager
     def subscribe(self) -> Iterator[None]:
         """Subscribe to the kernel's notifications for the duration of the `with` block."""
         with (
-            run_in_netns(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._route,
+            run_in_netns(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._rtnetlink_socket,
             self._nftables.subscribe(self._on_ruleset_change),
         ):
             yield
@@ -128,12 +128,12 @@ class DriftMonitor:
             while not self._has_lost_notifications:
                 self._receive_link_drift()
                 await trio.lowlevel.checkpoint()
-        drain(self._route)
+        drain(self._rtnetlink_socket)
         self.notify_port_change()  # a notification that was discarded above may have been about a port
 
     async def _wait_for_link_drift(self) -> None:
         while True:
-            await trio.lowlevel.wait_readable(self._route)
+            await trio.lowlevel.wait_readable(self._rtnetlink_socket)
             await trio.sleep(NOTIFICATION_DELAY_S)
             with suppress(BlockingIOError):
                 while True:  # until the socket is empty
@@ -177,7 +177,7 @@ class DriftMonitor:
     def _receive_link_drift(self) -> bool:
         """Read one rtnetlink datagram, and return whether it reports drift. Lost notifications count as drift."""
         try:
-            notifications = split_datagram(self._route.recv(NOTIFICATION_BYTES))
+            notifications = split_datagram(self._rtnetlink_socket.recv(NOTIFICATION_BYTES))
         except BlockingIOError:
             raise
         except OSError as exc:

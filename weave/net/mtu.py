@@ -24,7 +24,7 @@ class SegmentMtu:
         self.value = min(own, present)
         self.weakest: PeerName | None = None
         """The peer that supports the lowest MTU, if that MTU is lower than this host's."""
-        self._floor = min(floor, own)
+        self._min_mtu = min(floor, own)
         self._peer_mtus: dict[PeerName, int] = {}
         self._raise_at = inf
 
@@ -33,7 +33,7 @@ class SegmentMtu:
         self._peer_mtus = dict(claims)
         below = sorted((claim, peer) for peer, claim in claims.items() if claim < self.own)
         self.weakest = below[0][1] if below else None
-        least = max(self._floor, below[0][0]) if below else self.own
+        least = max(self._min_mtu, below[0][0]) if below else self.own
         if least <= self.value:
             self.value = least
             self._raise_at = inf

@@ -116,26 +116,26 @@ class Overlay:
         self._config = config
         self._netlink = netlink
         self._namespace = namespace
-        self._repairs = repairs
+        self._repair_log = repairs
         self._remotes: tuple[Remote, ...] | None = None
-        self._desired = DesiredForwarding()
+        self._desired_forwarding = DesiredForwarding()
         self._receivers: Receivers = {}
-        self._versions = {4}
+        self._underlay_ip_versions = {4}
         """The IP versions of the underlay for which a device is desired."""
-        self._removed: dict[Packed, Mac] = {}
+        self._macs_of_removed_ips: dict[Packed, Mac] = {}
         """The last MAC of each removed address, oldest first."""
         self._tunnels: dict[int, int] = {}
         """The index of each device that exists, by IP version of the underlay."""
-        self._failed: Mapping[str, EnvironmentFailure] = {}
+        self._device_errors: Mapping[str, EnvironmentFailure] = {}
         """The desired devices that could not be created, each with the reason."""
-        self._stale = True
+        self._is_entry_cache_stale = True
         self._compared_at = 0.0
         """The time of the last full resync of the entries."""
         self._lock = trio.Lock()
 
     async def open(self) -> None:
         """Adopt the devices, FDB entries and nftables tables of the previous router process; create missing ones."""
-        self._versions |= {
+        self._underlay_ip_versions |= {
             version
             for version, name in self._config.tunnel_device_names.items()
             if devices.find_device(self._netlink, name) is not None
@@ -143,8 +143,8 @@ class Overlay:
         self.firewall.adopt_existing_tables()
         self._remove_devices(stale_devices.stale_tunnels(inspection.links(self._netlink), self._config))
         self._reconcile_devices()
-        if self._config.vxlan in self._failed:
-            raise self._failed[self._config.vxlan]
+        if self._config.vxlan in self._device_errors:
+            raise self._device_errors[self._config.vxlan]
         await self._refresh_entry_cache()
         self.firewall.subnets = frozenset(
             address.network for address in inspection.interface_addresses(self._netlink, self.bridge)
@@ -162,16 +162,16 @@ class Overlay:
         With `entries`, reread the FDB and neighbour entries from the kernel instead of using the cached copy.
         """
         async with self._lock:
-            cached = None if self._stale else self.table.cached_entries
+            cached = None if self._is_entry_cache_stale else self.table.cached_entries
             steps = self.device_steps
             self._reconcile_devices()
             if self.device_steps != steps:
-                self._repairs.record(
+                self._repair_log.record(
                     "bridge",
                     "another program changed the bridge or one of its tunnel devices; the router restored them",
                     trio.current_time(),
                 )
-            self._stale |= entries or trio.current_time() > self._compared_at + limits.RESYNC_INTERVAL_S
+            self._is_entry_cache_stale |= entries or trio.current_time() > self._compared_at + limits.RESYNC_INTERVAL_S
             await self._program_forwarding_entries(cached)
             await self.firewall.table.apply()
 
@@ -188,7 +188,7 @@ class Overlay:
     @property
     def device_error(self) -> str | None:
         """Return the error from creating a tunnel device; None if all tunnel devices exist."""
-        return "; ".join(map(str, self._failed.values())) or None
+        return "; ".join(map(str, self._device_errors.values())) or None
 
     def adopted_endpoints_by_vtep(self) -> dict[IPAddress, list[Endpoint]]:
         """Return the remote endpoints found in the kernel's FDB, grouped by VTEP.
@@ -243,10 +243,10 @@ class Overlay:
         vteps = frozenset(remote.vtep for remote in self._remotes if remote.vtep is not None)
         async with self._lock:
             needed = set(map(_tunnel_ip_version, self._remotes)) | {address.version for address in accepted}
-            self._versions = needed | {
-                version for version in self._versions if self._config.tunnel_device_names[version] not in self._failed
+            self._underlay_ip_versions = needed | {
+                version for version in self._underlay_ip_versions if self._config.tunnel_device_names[version] not in self._device_errors
             }
-            if self._failed or needed - self._tunnels.keys():
+            if self._device_errors or needed - self._tunnels.keys():
                 self._reconcile_devices()
             self.firewall.vteps = vteps | frozenset(accepted)
             await self.firewall.table.apply()
@@ -255,7 +255,7 @@ class Overlay:
     async def remove_sleeve(self) -> None:
         """Remove the sleeve's TAP device. `set_remotes` creates the device again when a peer needs it."""
         async with self._lock:
-            self._versions.discard(SLEEVE_VERSION)
+            self._underlay_ip_versions.discard(SLEEVE_VERSION)
             if (device := devices.find_device(self._netlink, self._config.sleeve)) is not None:
                 self._remove_devices([device])
                 self._reconcile_devices()
@@ -264,7 +264,7 @@ class Overlay:
     async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the set of remote endpoints (overlay interfaces on other hosts), and update the kernel's entries."""
         async with self._lock:
-            for _ in self._desired.set_endpoints(endpoints):
+            for _ in self._desired_forwarding.set_endpoints(endpoints):
                 await trio.lowlevel.checkpoint()
             await self._program_forwarding_entries()
 
@@ -293,7 +293,7 @@ class Overlay:
         """
         self.local = local
         async with self._lock:
-            self._desired.set_local_entries(local, *take_changes())
+            self._desired_forwarding.set_local_entries(local, *take_changes())
             await self._program_forwarding_entries()
 
     async def set_mtu(self, mtu: int) -> None:
@@ -336,7 +336,7 @@ class Overlay:
 
     def _reconcile_devices(self) -> None:
         ipv6 = self.mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
-        desired = devices.desired_devices(self._config, self.mtu, self._versions, ipv6=ipv6)
+        desired = devices.desired_devices(self._config, self.mtu, self._underlay_ip_versions, ipv6=ipv6)
         result = devices.reconcile_devices(desired, self._netlink, self._namespace)
         if result.change_count:
             self.device_steps += result.change_count
@@ -344,20 +344,20 @@ class Overlay:
                 "devices set up", extra=fields(bridge=self._config.bridge, steps=result.change_count, mtu=self.mtu)
             )
         for name, failure in result.errors.items():
-            if str(failure) != str(self._failed.get(name)):
+            if str(failure) != str(self._device_errors.get(name)):
                 log.error(
                     "cannot create a tunnel device; the peers that need it are unreachable",
                     extra=fields(device=name, reason=failure),
                 )
         links = result.links
-        self._failed = result.errors
+        self._device_errors = result.errors
         self.bridge = links[self._config.bridge].index
         tunnels = {
             version: links[name].index for version, name in self._config.tunnel_device_names.items() if name in links
         }
         if tunnels != self._tunnels:
             self._tunnels = tunnels
-            self._stale = True
+            self._is_entry_cache_stale = True
         try:
             ipv6 = run_in_netns(
                 self._namespace, lambda: sysctl.configure_interface(self._config.bridge, ipv6=self._config.ipv6)
@@ -366,14 +366,14 @@ class Overlay:
             raise EnvironmentFailure(
                 f"cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
             ) from exc
-        if ipv6 != self._desired.has_ipv6:
-            self._desired.has_ipv6 = ipv6
-            self._stale = True
+        if ipv6 != self._desired_forwarding.has_ipv6:
+            self._desired_forwarding.has_ipv6 = ipv6
+            self._is_entry_cache_stale = True
 
     async def _refresh_entry_cache(self) -> None:
         await self._dump_entries_into(self.table)
-        self._desired.mark_all_dirty()
-        self._stale = False
+        self._desired_forwarding.mark_all_dirty()
+        self._is_entry_cache_stale = False
         self._compared_at = trio.current_time()
 
     async def _dump_entries_into(self, table: ForwardingTable) -> None:
@@ -386,12 +386,12 @@ class Overlay:
             try:
                 if attempt > 1:
                     self._reconcile_devices()
-                if self._stale:
+                if self._is_entry_cache_stale:
                     self.resyncs += 1
                     await self._refresh_entry_cache()
                     self._detect_entry_drift(cached)
                 await self._apply_change(await self._plan_entries())
-                self._desired.clear_dirty()
+                self._desired_forwarding.clear_dirty()
             except EnvironmentFailure as exc:
                 if attempt == ATTEMPTS:
                     raise
@@ -409,12 +409,12 @@ class Overlay:
                 for remote in self._remotes
                 if _tunnel_ip_version(remote) in self._tunnels
             }
-            self._desired.set_vteps(vteps)
+            self._desired_forwarding.set_vteps(vteps)
             floods = frozenset(vteps.values()) - {SLEEVE}
             parts.append(
                 plan_flood_and_multicast(floods, frozenset(multicast_entries(self._receivers, vteps, floods)), actual)
             )
-        for part in self._desired.plan_changes(actual):
+        for part in self._desired_forwarding.plan_changes(actual):
             parts.append(part)
             await trio.lowlevel.checkpoint()
         return merge_changes(parts)
@@ -427,7 +427,7 @@ class Overlay:
             actual.neighbours,
             actual.flood_vteps,
         ):
-            self._repairs.record(
+            self._repair_log.record(
                 "forwarding",
                 "another program changed forwarding or neighbour entries of the bridge, "
                 "which misrouted packets; the router restored the entries",
@@ -438,10 +438,10 @@ class Overlay:
         if not change:
             return
         moved = self._gratuitous_arp_nd_frames(change)
-        self._stale = True
+        self._is_entry_cache_stale = True
         for _ in self.table.apply(change):
             await trio.lowlevel.checkpoint()
-        self._stale = False
+        self._is_entry_cache_stale = False
         if moved and self.local.neighbours:
             await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
 
@@ -454,11 +454,11 @@ class Overlay:
         frames = [
             gratuitous_frame(mac, ip)
             for ip, mac in change.neighbours
-            if known.get(ip, self._removed.pop(ip, mac)) != mac and ip not in self.local.neighbours
+            if known.get(ip, self._macs_of_removed_ips.pop(ip, mac)) != mac and ip not in self.local.neighbours
         ]
-        self._removed.update(change.stale_neighbours)
-        while len(self._removed) > limits.MAX_REMOVED_NEIGHBOURS:
-            del self._removed[next(iter(self._removed))]
+        self._macs_of_removed_ips.update(change.stale_neighbours)
+        while len(self._macs_of_removed_ips) > limits.MAX_REMOVED_NEIGHBOURS:
+            del self._macs_of_removed_ips[next(iter(self._macs_of_removed_ips))]
         return frames
 
 

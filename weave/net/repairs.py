@@ -26,14 +26,14 @@ class DriftRepairLog:
     def __init__(self) -> None:
         self.is_started = False
         """During startup, differences are expected: the state is missing or comes from the previous router process."""
-        self._last: deque[DriftRepair] = deque(maxlen=MAX_REPAIRS)
+        self._recent_repairs: deque[DriftRepair] = deque(maxlen=MAX_REPAIRS)
 
     def record(self, subject: str, text: str, now: float) -> None:
         """Record a repair of kernel state, replacing any older repair with the same text."""
         if self.is_started:
-            self._last = deque((repair for repair in self._last if repair.text != text), maxlen=MAX_REPAIRS)
-            self._last.append(DriftRepair(now, subject, text))
+            self._recent_repairs = deque((repair for repair in self._recent_repairs if repair.text != text), maxlen=MAX_REPAIRS)
+            self._recent_repairs.append(DriftRepair(now, subject, text))
 
     def recent(self, now: float) -> list[DriftRepair]:
         """Return the repairs of kernel state from the last ten minutes, newest first."""
-        return [repair for repair in reversed(self._last) if now - repair.repaired_at <= RECENT_S]
+        return [repair for repair in reversed(self._recent_repairs) if now - repair.repaired_at <= RECENT_S]

@@ -78,7 +78,7 @@ class Nftables:
         self._run_in_namespace = run_in_namespace
         self._netlink: Netlink | None = None
         self._listener: socket.socket | None = None
-        self._users = 0
+        self._socket_refcount = 0
         self._sockets = ExitStack()
         self._watchers: list[Watcher] = []
         self._reader = trio.Lock()
@@ -93,12 +93,12 @@ class Nftables:
         if self._netlink is None:
             self._netlink = self._sockets.enter_context(self._run_in_namespace(partial(Netlink, NETLINK_NETFILTER)))
             self._own_ports = [self._netlink.port_id]
-        self._users += 1
+        self._socket_refcount += 1
         try:
             yield self._netlink
         finally:
-            self._users -= 1
-            if not self._users:
+            self._socket_refcount -= 1
+            if not self._socket_refcount:
                 self._netlink = None
                 self._sockets.close()
 

@@ -2,7 +2,7 @@
 
 The caller describes its tables with a pure function (`weave.nft.table`), and starts `run` in its nursery::
 
-    self._table = ManagedTable("egress", (EGRESS,), self._desired, impact="egress rules are not applied")
+    self._table = ManagedTable("egress", (EGRESS,), self._desired_tables, impact="egress rules are not applied")
 
 After a change of the desired state, call `trigger`, or await `apply` to get the result. Each pass is one transaction
 for all tables, so no packet sees a partly applied change. A failed pass is retried and reported by the `Reconciler`.
@@ -82,17 +82,17 @@ class ManagedTable:
         self.changes = 0
         """The number of transactions so far."""
         self._names = tuple(tables)
-        self._desired = desired
-        self._advice = advice
+        self._desired_tables = desired
+        self._failure_advice = advice
         self._kernel = kernel
-        self._loaded: dict[TableName, Table | None] = {}
+        self._loaded_tables: dict[TableName, Table | None] = {}
         """The state of each table in the kernel. A table that is not listed has an unknown state."""
-        self._drifted: set[TableName] = set()
-        self._dynamic: set[tuple[TableName, str | None]] = set()
+        self._drifted_tables: set[TableName] = set()
+        self._dynamic_sets: set[tuple[TableName, str | None]] = set()
         self._must_verify = False
         self._has_updates = False
         """Whether `update_elements` has written elements since the last pass began."""
-        self._replay: list[Sequence[Message]] | None = None
+        self._updates_to_replay: list[Sequence[Message]] | None = None
         """During a pass, the netlink updates that are newer than the description that the pass loads."""
 
     @property
@@ -102,7 +102,7 @@ class ManagedTable:
 
     def loaded_table(self, name: TableName) -> Table | None:
         """Return the `Table` last loaded into the kernel; None if the table does not exist or its state is unknown."""
-        return self._loaded.get(name)
+        return self._loaded_tables.get(name)
 
     def add_restore_dependency(self, other: "ManagedTable") -> None:
         """After `nft flush ruleset`, restore `other` before these tables, so that no packet bypasses its drop rules."""
@@ -146,14 +146,14 @@ class ManagedTable:
         the reconciler reloads it.
         """
         self._has_updates = True
-        if self._replay is not None:
-            self._replay.append(transaction)
+        if self._updates_to_replay is not None:
+            self._updates_to_replay.append(transaction)
         try:
             self.nft_client.transact(transaction, f"change elements of the nftables table {self._table_names}")
             self.changes += 1
         except NetlinkFailure as exc:
-            if self._replay is None:
-                self._loaded.clear()
+            if self._updates_to_replay is None:
+                self._loaded_tables.clear()
             self._must_verify = True
             self.trigger()
             if exc.code not in STALE:
@@ -176,25 +176,25 @@ class ManagedTable:
         for name in self._names:
             if any(
                 (family, changed) == (bytes([FAMILIES[name.family]]), name.name)
-                and (name, set_name) not in self._dynamic
+                and (name, set_name) not in self._dynamic_sets
                 for family, changed, set_name in changes
             ):
-                self._drifted.add(name)
-        if self._drifted:
+                self._drifted_tables.add(name)
+        if self._drifted_tables:
             self.on_diverged()
-        if self._drifted or self._must_verify:
+        if self._drifted_tables or self._must_verify:
             self.reconciler.trigger_at(trio.current_time() + REPAIR_DELAY_S)
 
     async def _reconcile(self) -> None:
         self.nft_client.poll()
-        for restore in self._restored_first if self._drifted else ():
+        for restore in self._restored_first if self._drifted_tables else ():
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await restore()
-        described = self._desired()
+        described = self._desired_tables()
         if described is None:
             return
         desired: Desired = dict.fromkeys(self._names) | {table.name: table for table in described}
-        self._dynamic = {
+        self._dynamic_sets = {
             (table.name, nft_set.name)
             for table in filter(None, desired.values())
             for nft_set in table.sets
@@ -203,19 +203,19 @@ class ManagedTable:
         with self.nft_client.keep_socket_open():
             damaged = self._take_drifted_tables(desired)
             self._has_updates = False
-            loaded = self._loaded
-            self._loaded = {}  # unknown, should this pass fail or be cancelled
-            self._replay = []
+            loaded = self._loaded_tables
+            self._loaded_tables = {}  # unknown, should this pass fail or be cancelled
+            self._updates_to_replay = []
             try:
                 is_reloaded = await self._load(desired, loaded, damaged)
             except BaseException:
-                self._drifted |= damaged
+                self._drifted_tables |= damaged
                 self.on_diverged()
                 raise
             finally:
-                replay = self._replay
-                self._replay = None
-            self._loaded = dict(desired)
+                replay = self._updates_to_replay
+                self._updates_to_replay = None
+            self._loaded_tables = dict(desired)
             for transaction in replay if is_reloaded else ():
                 self.update_elements(transaction)
         self.on_applied()
@@ -224,29 +224,29 @@ class ManagedTable:
         """Report and return the tables that another program has changed since the last reconcile."""
         if self._must_verify:
             self._verify_kernel_tables(desired)
-        damaged = self._drifted
-        self._drifted = set()
+        damaged = self._drifted_tables
+        self._drifted_tables = set()
         self._must_verify = False
-        for name in sorted(damaged & self._loaded.keys()):
-            if self._loaded[name] is not None:
+        for name in sorted(damaged & self._loaded_tables.keys()):
+            if self._loaded_tables[name] is not None:
                 log.warning("another program changed an nftables table; restoring it", extra=fields(table=name))
                 self.on_damaged(name)
         return damaged
 
     def _verify_kernel_tables(self, desired: Desired) -> None:
         """Compare the kernel's tables with the loaded ones, because notifications may have been lost."""
-        for name, loaded in list(self._loaded.items()):
+        for name, loaded in list(self._loaded_tables.items()):
             actual = self.nft_client.table_schema(name)
             if loaded is None and actual is None:
                 continue
             if loaded is None or actual is None or not actual.matches(loaded):
-                self._drifted.add(name)
+                self._drifted_tables.add(name)
             elif self._set_sizes_match(loaded, desired[name] or loaded):
                 continue
             elif desired[name] == loaded and not self._has_updates:
-                self._drifted.add(name)
+                self._drifted_tables.add(name)
             else:  # this process may have caused the difference, so refill the sets without a warning
-                del self._loaded[name]
+                del self._loaded_tables[name]
 
     def _set_sizes_match(self, loaded: Table, desired: Table) -> bool:
         """Return whether the sets of a table in the kernel have the expected number of elements."""
@@ -331,7 +331,7 @@ class ManagedTable:
         raise failure
 
     async def _run_transaction(self, text: str) -> None:
-        await self.nft_client.load(text, f"load the nftables table {self._table_names}", self._advice)
+        await self.nft_client.load(text, f"load the nftables table {self._table_names}", self._failure_advice)
         self.changes += 1
         if self._conntrack is not None:
             self._conntrack.trigger()

@@ -49,12 +49,12 @@ class HandshakeState:
         self.remote_static = remote_static
         self._remote_ephemeral: bytes | None = None
         self._next_message = 0
-        self._symmetric = SymmetricState(protocol)
-        self._symmetric.mix_hash(prologue)
+        self._symmetric_state = SymmetricState(protocol)
+        self._symmetric_state.mix_hash(prologue)
         if self._pattern.knows_responder_key:
             known = remote_static if initiator else static.public
             assert known is not None, f"{self._pattern.name} needs the responder's static key beforehand"
-            self._symmetric.mix_hash(known)
+            self._symmetric_state.mix_hash(known)
 
     @property
     def is_finished(self) -> bool:
@@ -69,7 +69,7 @@ class HandshakeState:
     @property
     def handshake_hash(self) -> bytes:
         """Return the hash of the whole transcript, which only the two peers know (section 11.2)."""
-        return self._symmetric.hash
+        return self._symmetric_state.hash
 
     def set_psk(self, psk: bytes) -> None:
         """Replace the pre-shared keys with one key. Call this before the message with the `psk` token."""
@@ -80,7 +80,7 @@ class HandshakeState:
         """Return the next handshake message to send."""
         tokens = self._next_tokens(writing=True)
         message = b"".join(self._write_token(token) for token in tokens)
-        message += self._symmetric.encrypt_and_hash(payload)
+        message += self._symmetric_state.encrypt_and_hash(payload)
         assert len(message) <= MAX_MESSAGE_BYTES, "a Noise message has at most 65535 bytes"
         return message
 
@@ -94,18 +94,18 @@ class HandshakeState:
             rest = self._read_token(token, rest)
         if tokens[-1] is NoisePatternToken.PSK:
             return self._decrypt_with_any_psk(rest)
-        return self._symmetric.decrypt_and_hash(rest)
+        return self._symmetric_state.decrypt_and_hash(rest)
 
     def split(self) -> tuple[CipherState, CipherState]:
         """Return the sending and the receiving cipher state; call this once, after the last message."""
         assert self.is_finished, "the handshake is not finished"
-        from_initiator, from_responder = self._symmetric.split()
+        from_initiator, from_responder = self._symmetric_state.split()
         return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
 
     def split_keys(self) -> tuple[bytes, bytes]:
         """Return the raw send and receive keys, for a tunnel protocol that manages nonces itself."""
         assert self.is_finished, "the handshake is not finished"
-        from_initiator, from_responder = self._symmetric.split_keys()
+        from_initiator, from_responder = self._symmetric_state.split_keys()
         return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
 
     def _next_tokens(self, *, writing: bool) -> tuple[NoisePatternToken, ...]:
@@ -122,11 +122,11 @@ class HandshakeState:
             self._mix_ephemeral(self._ephemeral.public)
             return self._ephemeral.public
         if token is NoisePatternToken.S:
-            return self._symmetric.encrypt_and_hash(self._static.public)
+            return self._symmetric_state.encrypt_and_hash(self._static.public)
         if token is NoisePatternToken.PSK:
-            self._symmetric.mix_key_and_hash(self._psks[self.psk_index])
+            self._symmetric_state.mix_key_and_hash(self._psks[self.psk_index])
         else:
-            self._symmetric.mix_key(self._diffie_hellman(token))
+            self._symmetric_state.mix_key(self._diffie_hellman(token))
         return b""
 
     def _read_token(self, token: NoisePatternToken, rest: bytes) -> bytes:
@@ -135,10 +135,10 @@ class HandshakeState:
             self._remote_ephemeral, rest = _split_prefix(rest, DH_BYTES)
             self._mix_ephemeral(self._remote_ephemeral)
         elif token is NoisePatternToken.S:
-            sealed, rest = _split_prefix(rest, DH_BYTES + (TAG_BYTES if self._symmetric.has_key else 0))
-            self.remote_static = self._symmetric.decrypt_and_hash(sealed)
+            sealed, rest = _split_prefix(rest, DH_BYTES + (TAG_BYTES if self._symmetric_state.has_key else 0))
+            self.remote_static = self._symmetric_state.decrypt_and_hash(sealed)
         elif token is not NoisePatternToken.PSK:
-            self._symmetric.mix_key(self._diffie_hellman(token))
+            self._symmetric_state.mix_key(self._diffie_hellman(token))
         return rest
 
     def _mix_ephemeral(self, public: bytes) -> None:
@@ -146,18 +146,18 @@ class HandshakeState:
 
         PSK patterns also mix it into the chaining key (Noise specification, section 9.2).
         """
-        self._symmetric.mix_hash(public)
-        self._symmetric.mix_key(public)
+        self._symmetric_state.mix_hash(public)
+        self._symmetric_state.mix_key(public)
 
     def _decrypt_with_any_psk(self, ciphertext: bytes) -> bytes:
         for index, psk in enumerate(self._psks):
-            trial = self._symmetric.fork()
+            trial = self._symmetric_state.fork()
             trial.mix_key_and_hash(psk)
             try:
                 payload = trial.decrypt_and_hash(ciphertext)
             except NoiseError:
                 continue
-            self._symmetric = trial
+            self._symmetric_state = trial
             self.psk_index = index
             return payload
         raise PskMismatchError("the message was encrypted with a different pre-shared key")

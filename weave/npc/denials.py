@@ -56,7 +56,7 @@ class DenialLog:
     def __init__(self) -> None:
         self._counts: OrderedDict[DeniedAttempt, _DenialCount] = OrderedDict()
         """The counts, with the most recent denial last."""
-        self._requests: Counter[str] = Counter()
+        self._entries_per_http_request: Counter[str] = Counter()
         """The number of denial entries for each HTTP request (method and path)."""
 
     def add(self, attempt: DeniedAttempt, source_port: int, now: float) -> None:
@@ -65,7 +65,7 @@ class DenialLog:
         if attempt.http_method_and_path:
             attempt = attempt._replace(http_method_and_path=self._truncate_request(attempt.http_method_and_path))
         if attempt not in self._counts:
-            self._requests[attempt.http_method_and_path] += 1
+            self._entries_per_http_request[attempt.http_method_and_path] += 1
         count = self._counts.setdefault(attempt, _DenialCount())
         if attempt.http_method_and_path or not count.connections or count.source_port != source_port:
             count.connections += 1
@@ -81,8 +81,8 @@ class DenialLog:
         Once `MAX_REQUESTS` distinct requests are recorded, return "other requests" for any new request.
         """
         shown = request[:MAX_REQUEST_CHARACTERS]
-        is_full = len(self._requests) - ("" in self._requests) >= MAX_REQUESTS
-        return "other requests" if is_full and shown not in self._requests else shown
+        is_full = len(self._entries_per_http_request) - ("" in self._entries_per_http_request) >= MAX_REQUESTS
+        return "other requests" if is_full and shown not in self._entries_per_http_request else shown
 
     def _expire_denials(self, now: float) -> None:
         while self._counts and now - next(iter(self._counts.values())).last_seen_at > KEPT_S:
@@ -90,9 +90,9 @@ class DenialLog:
 
     def _evict_oldest(self) -> None:
         attempt, _ = self._counts.popitem(last=False)
-        self._requests[attempt.http_method_and_path] -= 1
-        if not self._requests[attempt.http_method_and_path]:
-            del self._requests[attempt.http_method_and_path]
+        self._entries_per_http_request[attempt.http_method_and_path] -= 1
+        if not self._entries_per_http_request[attempt.http_method_and_path]:
+            del self._entries_per_http_request[attempt.http_method_and_path]
 
     def reports(self, now: float, since_s: float) -> Sequence[DenialReport]:
         """Return the denials of the last `since_s` seconds, and drop expired ones."""

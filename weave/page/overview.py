@@ -31,7 +31,7 @@ class Overview:
         self._endpoints: Sequence[EndpointReport] | None = None
         self._names: Sequence[DnsRecordReport] | None = None
         self._networks: Sequence[NetworkReport] = ()
-        self._counts: Counter[str] = Counter()
+        self._container_counts: Counter[str] = Counter()
         self._container_and_name_lists = ""
         self._stable_content: object = None
         self._text = ""
@@ -49,7 +49,7 @@ class Overview:
             self._endpoints = endpoints
             self._names = names
             self._networks = networks
-            self._counts = count_containers(report)
+            self._container_counts = count_containers(report)
             members = list(endpoint_workloads(report))
             self.workloads = {address: member.workload for row, member in members for address in endpoint_ips(row)}
             containers = _group_by_container(members)
@@ -63,7 +63,7 @@ class Overview:
         has_password = report["Router"]["Encryption"]
         hosts = [
             {**row, "Encrypted": is_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
-            for row in host_rows(report, self._counts)
+            for row in host_rows(report, self._container_counts)
         ]
         self._update_down_since(_down_since(report, now))
         rest = {**_summarise_report(report), "DownSince": self._down_since}

@@ -62,21 +62,21 @@ class _EventStream:
     def __init__(self, control: Control, access: AccessControl) -> None:
         self._sections = build_page_sections(control)
         self._access = access
-        self._viewers = 0
+        self._viewer_count = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         refused = self._access.find_denial_reason(Request(scope))
-        if refused is None and self._viewers >= MAX_VIEWERS:
-            refused = 503, f"viewer limit reached: {self._viewers} pages are open already; close one"
+        if refused is None and self._viewer_count >= MAX_VIEWERS:
+            refused = 503, f"viewer limit reached: {self._viewer_count} pages are open already; close one"
         if refused is not None:
             status, reason = refused
             await error_response(status, "refused", reason)(scope, receive, send)
             return
-        self._viewers += 1
+        self._viewer_count += 1
         try:
             await self._stream(scope, receive, send)
         finally:
-            self._viewers -= 1
+            self._viewer_count -= 1
 
     async def _stream(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the web UI's updates as server-sent events until the client disconnects or the server stops."""

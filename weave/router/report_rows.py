@@ -20,8 +20,8 @@ class EndpointRowCache:
         self._local_peer = local_peer
         self._cache: dict[int, tuple[Endpoint, EndpointReport]] = {}
         """By object identity of the endpoint."""
-        self._local: Sequence[Endpoint] = ()
-        self._remote: Sequence[Endpoint] = ()
+        self._local_endpoints: Sequence[Endpoint] = ()
+        self._remote_endpoints: Sequence[Endpoint] = ()
         self._nicknames: Mapping[PeerName, str] = {}
         self._rows: list[EndpointReport] = []
 
@@ -32,12 +32,12 @@ class EndpointRowCache:
         if nicknames != self._nicknames:
             self._cache = {}
             self._nicknames = nicknames
-        elif remote is self._remote and local == self._local:
+        elif remote is self._remote_endpoints and local == self._local_endpoints:
             return self._rows
         before = self._cache
         self._cache = {}
-        self._local = local
-        self._remote = remote
+        self._local_endpoints = local
+        self._remote_endpoints = remote
         for endpoint in (*local, *remote):
             if not endpoint.interface and not endpoint.addresses:
                 continue  # only a MAC that a feature announces as a next hop

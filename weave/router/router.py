@@ -172,8 +172,8 @@ class Router:
         """Whether the router has stopped in order to start again with another cluster name."""
         self._settings = settings
         self._check_options = check_options
-        self._stopping = trio.Event()
-        self._wipe = False
+        self._stop_requested = trio.Event()
+        self._wipes_on_stop = False
         self._may_restart = False
 
     def stop(self, *, wipe: bool = False, may_restart: bool = False) -> None:
@@ -183,11 +183,11 @@ class Router:
         """
         self.needs_restart = False
         self._may_restart = may_restart
-        self._wipe = self._wipe or wipe
-        self._stopping.set()
+        self._wipes_on_stop = self._wipes_on_stop or wipe
+        self._stop_requested.set()
 
     def _restart(self) -> None:
-        if self._stopping.is_set():
+        if self._stop_requested.is_set():
             return
         self._check_options()
         log.info("restarting to apply the options of `weave cluster name`")
@@ -203,7 +203,7 @@ class Router:
                 await self._run_with_store(store, psks, lock)
         except StoreError as exc:
             raise EnvironmentFailure(str(exc)) from exc
-        if self._wipe:
+        if self._wipes_on_stop:
             remove_state(self._settings)
 
     async def wipe(self) -> None:
@@ -289,22 +289,22 @@ class Router:
                 notify(READY)
                 earlier_network.write_host_marker(self._settings)
                 reserve.allocate_disk_reserve(self._settings.database)
-                await self._stopping.wait()
+                await self._stop_requested.wait()
                 if not self.needs_restart:  # systemd would wait for the process to exit
                     notify(STOPPING)
                 components.set_ready(False)
-                if not self._wipe:
+                if not self._wipes_on_stop:
                     components.choose_vips_and_routes_to_keep(
                         is_restart=self._may_restart and not await is_being_stopped()
                     )
                 with trio.move_on_after(LEAVE_S):
                     await components.registry.leave()
-                if self._wipe and components.bgp is not None:
+                if self._wipes_on_stop and components.bgp is not None:
                     await components.bgp.withdraw_all_routes()
-                if self._wipe and not components.mesh.core.has_clone():  # the clone still needs this peer's entries
+                if self._wipes_on_stop and not components.mesh.core.has_clone():  # the clone still needs this peer's entries
                     await components.mesh.withdraw_entries()
                 nursery.cancel_scope.cancel()
-            if self._wipe:
+            if self._wipes_on_stop:
                 await wipe(self._settings, config, datapath, await read_attachments(store))
 
 

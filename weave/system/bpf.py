@@ -107,27 +107,27 @@ class RingReader:
 
     def __init__(self, ring: Map, size: int) -> None:
         self._size = size
-        self._consumer = mmap.mmap(ring.descriptor, mmap.PAGESIZE)
+        self._consumer_page = mmap.mmap(ring.descriptor, mmap.PAGESIZE)
         # The kernel maps the data twice in a row, so no record wraps around.
-        self._producer = mmap.mmap(ring.descriptor, mmap.PAGESIZE + 2 * size, prot=mmap.PROT_READ, offset=mmap.PAGESIZE)
+        self._producer_pages = mmap.mmap(ring.descriptor, mmap.PAGESIZE + 2 * size, prot=mmap.PROT_READ, offset=mmap.PAGESIZE)
 
     def close(self) -> None:
         """Unmap the ring buffer."""
-        self._consumer.close()
-        self._producer.close()
+        self._consumer_page.close()
+        self._producer_pages.close()
 
     def read_records(self) -> list[bytes]:
         """Remove and return the records in the ring buffer, up to the first record that is still being written."""
         records = []
-        with memoryview(self._consumer).cast("Q") as consumer, memoryview(self._producer).cast("Q") as producer:
+        with memoryview(self._consumer_page).cast("Q") as consumer, memoryview(self._producer_pages).cast("Q") as producer:
             position = consumer[0]
             end = producer[0]
             while position < end:
                 start = mmap.PAGESIZE + position % self._size + _RECORD.size
-                (length,) = _RECORD.unpack_from(self._producer, start - _RECORD.size)
+                (length,) = _RECORD.unpack_from(self._producer_pages, start - _RECORD.size)
                 if length & _IS_BUSY:
                     break
-                records.append(self._producer[start : start + length])
+                records.append(self._producer_pages[start : start + length])
                 position += _RECORD.size + length + -length % 8
             consumer[0] = position
         return records

@@ -14,14 +14,14 @@ class CachedResult(Generic[T]):
 
     def __init__(self, build: Callable[[], T]) -> None:
         self._build = build
-        self._latest: tuple[float, T] | None = None
+        self._cached_result: tuple[float, T] | None = None
 
     def __call__(self) -> T:
         """Return a recent result, which the caller must not change."""
-        if self._latest is None or trio.current_time() - self._latest[0] > MAX_AGE_S:
-            self._latest = trio.current_time(), self._build()
-        return self._latest[1]
+        if self._cached_result is None or trio.current_time() - self._cached_result[0] > MAX_AGE_S:
+            self._cached_result = trio.current_time(), self._build()
+        return self._cached_result[1]
 
     def invalidate(self) -> None:
         """Discard the cached result, so that the next call builds a new one that includes the latest changes."""
-        self._latest = None
+        self._cached_result = None

@@ -65,14 +65,14 @@ class Reconciler:
         self.passes = 0
         self.failures = 0
         self._reconcile = reconcile
-        self._impact = impact
+        self._failure_impact = impact
         self._on_resync = on_resync
         self._debounce_s = debounce_s
         self._resync_s = resync_s
         self._max_backoff_s = max_backoff_s
         self._watch = watch
         self._backoff_s = 0.0
-        self._due = inf
+        self._next_pass_at = inf
         self._resync_due = inf
         self._timer = trio.CancelScope()
         self._lock = trio.Lock()
@@ -86,14 +86,14 @@ class Reconciler:
 
         Each call of `reconcile` clears the request. So if `reconcile` needs a timer, it must set the timer every time.
         """
-        if deadline < self._due:
-            self._due = deadline
+        if deadline < self._next_pass_at:
+            self._next_pass_at = deadline
             self._timer.deadline = min(deadline, self._resync_due)
 
     async def reconcile_now(self) -> None:
         """Reconcile in the caller's task and propagate any error, for requests that must wait for the result."""
         async with self._lock:
-            self._due = inf
+            self._next_pass_at = inf
             self._timer.deadline = self._resync_due
             self.passes += 1
             try:
@@ -120,7 +120,7 @@ class Reconciler:
             _running.set(tuple(other for other in _running.get() if other is not self))
 
     async def _wait(self) -> None:
-        with trio.CancelScope(deadline=min(self._due, self._resync_due)) as self._timer:
+        with trio.CancelScope(deadline=min(self._next_pass_at, self._resync_due)) as self._timer:
             if self._watch is not None:
                 await self._watch()
                 self.trigger()
@@ -145,9 +145,9 @@ class Reconciler:
         self.failures += 1
         self._backoff_s = min(max(2 * self._backoff_s, FIRST_BACKOFF_S), self._max_backoff_s)
         self.trigger_at(trio.current_time() + self._backoff_s)
-        error = f"{self._impact}: {reason}"
+        error = f"{self._failure_impact}: {reason}"
         if error != self.error:
-            log.warning("%s; retrying", self._impact, extra=fields(reconciler=self.name, reason=reason))
+            log.warning("%s; retrying", self._failure_impact, extra=fields(reconciler=self.name, reason=reason))
         self.error = error
 
     def _record_success(self) -> None:

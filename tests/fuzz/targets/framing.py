@@ -36,7 +36,7 @@ def target(data: bytes) -> None:
             expect_broken(session)
             return
         assert len(session._buffer) <= MAX_MESSAGE_BYTES + 2
-        assert len(session._partial) <= MAX_PLAINTEXT_BYTES
+        assert len(session._partial_message) <= MAX_PLAINTEXT_BYTES
 
 
 def expect_broken(session: NoiseSession) -> None:

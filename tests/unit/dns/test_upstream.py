@@ -165,7 +165,7 @@ def test_an_error_that_comes_together_with_an_answer_is_ignored(tmp_path: Path) 
 async def test_reply_to_the_client(tmp_path: Path, behaviours: list[object], expected: str) -> None:
     async with running_server(tmp_path, behaviours) as served:
         assert rcode(await served.ask(make_query("example.com."))) == expected
-        assert not served.server._upstream._pending
+        assert not served.server._forwarder._pending_queries
 
 
 @pytest.mark.slow
@@ -174,7 +174,7 @@ async def test_reply_to_the_client(tmp_path: Path, behaviours: list[object], exp
 async def test_a_timeout_is_a_server_failure(tmp_path: Path, behaviours: list[object]) -> None:
     async with running_server(tmp_path, behaviours) as served:
         assert rcode(await served.ask(make_query("example.com."))) == "SERVFAIL"
-        assert not served.server._upstream._pending
+        assert not served.server._forwarder._pending_queries
 
 
 async def test_lies_are_ignored(tmp_path: Path) -> None:
@@ -299,7 +299,7 @@ async def test_silent_servers_use_no_more_sockets_than_the_budget(
 
 async def test_a_lack_of_descriptors_is_not_a_failure_of_the_servers(tmp_path: Path) -> None:
     async with running_server(tmp_path, [always()]) as served:
-        upstream = served.server._upstream
+        upstream = served.server._forwarder
         served.resolv_conf.write_text(served.resolv_conf.read_text() + "# changed\n")
         with free_descriptors(0):
             await upstream._reload_resolv_conf()

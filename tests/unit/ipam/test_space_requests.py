@@ -69,10 +69,10 @@ def denied(reason: SpaceDenialReason) -> IpamCore:
     """Return an allocator whose only request for space in the other peer's half was denied."""
     core = two()
     core.allocate(1, "c", ip_network("10.32.0.128/25"), 0.0)
-    assert core._member is not None
-    [(_, nonce)] = core._member.space_requests._sent
+    assert core._ring_member is not None
+    [(_, nonce)] = core._ring_member.space_requests._sent_requests
     core.handle_unicast(
-        B, encode(core.address_range, core._member.ownership.initial.ring_id, DenySpace(nonce, reason)), 0.0
+        B, encode(core.address_range, core._ring_member.ownership.initial.ring_id, DenySpace(nonce, reason)), 0.0
     )
     return core
 

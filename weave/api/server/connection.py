@@ -140,9 +140,9 @@ class _HttpExchange:
         self._stream = stream
         self._http = http
         self._request = request
-        self._head = b""
+        self._response_head = b""
         """The head of the response, which is sent with the first part of the body."""
-        self._reading: trio.CancelScope | None = None
+        self._read_scope: trio.CancelScope | None = None
         self._protocol_error: h11.RemoteProtocolError | None = None
 
     async def run(self) -> None:
@@ -207,7 +207,7 @@ class _HttpExchange:
         """Receive more data; return whether the client is connected and still waits for its response."""
         if self._http.they_are_waiting_for_100_continue:
             await self._stream.send_all(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
-        with trio.CancelScope() as self._reading:
+        with trio.CancelScope() as self._read_scope:
             if len(self._http.trailing_data[0]) > MAX_HEAD_BYTES:  # pipelined requests
                 await trio.sleep_forever()
             data = await self._stream.receive_some()
@@ -219,18 +219,18 @@ class _HttpExchange:
         if message["type"] == "http.response.start":
             status = message["status"]
             headers = [*message["headers"], *([_CLOSE] if self._server_state.ended.is_set() else [])]
-            self._head = (
+            self._response_head = (
                 self._http.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
                 or b""
             )
             return
-        data = self._head
-        self._head = b""
+        data = self._response_head
+        self._response_head = b""
         has_body = self._request.method != b"HEAD"
         if has_body and message.get("body"):
             data += self._http.send(h11.Data(data=message["body"])) or b""
         if not message.get("more_body", False):
             data += self._http.send(h11.EndOfMessage()) or b""
-            if self._reading is not None:
-                self._reading.cancel()
+            if self._read_scope is not None:
+                self._read_scope.cancel()
         await self._stream.send_all(data)

@@ -27,20 +27,20 @@ class PendingPolicyChange:
     def __init__(self, router: Client, name: str) -> None:
         self._router = router
         self._name = name
-        self._started = time.monotonic()
-        self._reports: SimpleQueue[PolicyChangeReport] = SimpleQueue()
-        self._report: PolicyChangeReport | None = None
+        self._started_at = time.monotonic()
+        self._report_queue: SimpleQueue[PolicyChangeReport] = SimpleQueue()
+        self._latest_report: PolicyChangeReport | None = None
         Thread(target=self._poll_outcome, daemon=True).start()
 
     @property
     def age_s(self) -> float:
         """Return the time since the policy change was applied."""
-        return time.monotonic() - self._started
+        return time.monotonic() - self._started_at
 
     def is_rolled_back(self, wait_s: float) -> bool:
         """Wait up to `wait_s` seconds; return whether the router has rolled back the policy change."""
         try:
-            self._report = self._reports.get(timeout=wait_s)
+            self._latest_report = self._report_queue.get(timeout=wait_s)
         except Empty:
             return False
         return True
@@ -50,8 +50,8 @@ class PendingPolicyChange:
 
         If the router has already rolled the change back, only return that outcome.
         """
-        if self._report is not None:
-            return self._report
+        if self._latest_report is not None:
+            return self._latest_report
         deadline = time.monotonic() + CONFIRM_S
         while True:
             try:
@@ -78,7 +78,7 @@ class PendingPolicyChange:
                     continue
                 report = {"State": "taken back", "Reason": str(exc)}
             if report["State"] != "watched":
-                self._reports.put(report)
+                self._report_queue.put(report)
                 return
 
     def _request_change_report(self, method: str) -> PolicyChangeReport:

@@ -21,7 +21,7 @@ class IpamPlugin:
     def __init__(
         self, *, host: CniSettings, address_manager: AddressManager, leases: IpamLeases, readiness: CniAddPreconditions
     ) -> None:
-        self._host = host
+        self._settings = host
         self._address_manager = address_manager
         self._leases = leases
         self._readiness = readiness
@@ -30,9 +30,9 @@ class IpamPlugin:
         """Allocate addresses; return the existing addresses if the interface already has some."""
         conf = call.conf
         lease = IpamLease(call.container, call.interface, conf.name, call.netns, read_netns_identity(call.netns))
-        allocated = await self._leases.acquire(lease, plan.build_address_requests(call, self._host))
+        allocated = await self._leases.acquire(lease, plan.build_address_requests(call, self._settings))
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
-        if conf.bridge == self._host.bridge:
+        if conf.bridge == self._settings.bridge:
             bridge = await self._address_manager.bridge_address()
             if bridge is not None:
                 gateways.setdefault(bridge.version, bridge.ip)

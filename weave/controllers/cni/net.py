@@ -55,7 +55,7 @@ class WeaveNetPlugin:
     ) -> None:
         """Delegated IPAM plugins run in `mount_namespace`, if it is set."""
         self._delegate = partial(delegate, mount_namespace=mount_namespace)
-        self._host = host
+        self._settings = host
         self._datapath = datapath
         self._address_manager = address_manager
         self._exposure = exposure
@@ -65,14 +65,14 @@ class WeaveNetPlugin:
     async def add(self, call: CniCall) -> CniResult:
         """Attach the container. On failure, roll back all completed steps, including the delegated IPAM allocation."""
         conf = call.conf
-        plan.check_bridge_name(conf, self._host)
+        plan.check_bridge_name(conf, self._settings)
         _require_netns_exists(call)
         self._readiness.require_policy_enforced(ErrorCode.TRY_AGAIN)
         await self._containers.refuse_if_attached(call.container, call.interface)
         async with rollback_on_error() as undo:
             delegated = await self._run_delegated_ipam(call, undo)
             requests = (
-                plan.build_address_requests(call, self._host)
+                plan.build_address_requests(call, self._settings)
                 if delegated is None
                 else _result_to_address_requests(delegated)
             )
@@ -138,7 +138,7 @@ class WeaveNetPlugin:
 
     async def status(self, call: CniCall) -> None:
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""
-        plan.check_bridge_name(call.conf, self._host)
+        plan.check_bridge_name(call.conf, self._settings)
         self._readiness.require_policy_enforced(ErrorCode.UNAVAILABLE)
         await self._readiness.check(allocates=call.conf.ipam.is_weave_ipam)
         if not call.conf.ipam.is_weave_ipam:
@@ -175,7 +175,7 @@ class WeaveNetPlugin:
                 address.gateway.version: address.gateway for address in reversed(delegated.addresses) if address.gateway
             }
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
-        for subnet in plan.subnets_without_gateway(conf, requests, self._host):
+        for subnet in plan.subnets_without_gateway(conf, requests, self._settings):
             address = await self._exposure.ensure_gateway(subnet, masquerade=plan.is_masquerade_enabled(conf))
             gateways.setdefault(subnet.version, address.ip)
         return gateways
@@ -191,7 +191,7 @@ class WeaveNetPlugin:
             netns=Path(call.netns),
             interface=call.interface,
             address_requests=tuple(requests),
-            fqdns=dns_names_to_register(call, self._host),
+            fqdns=dns_names_to_register(call, self._settings),
             mac=plan.requested_mac(call),
             mtu=conf.mtu,
             hairpin=conf.hairpin,
@@ -224,7 +224,7 @@ class WeaveNetPlugin:
     ) -> CniResult:
         host_end, host_mac = self._datapath.host_veth_name_and_mac(call.container, call.interface)
         interfaces = (
-            ResultInterface(self._host.bridge, self._datapath.bridge_mac, self._datapath.mtu),
+            ResultInterface(self._settings.bridge, self._datapath.bridge_mac, self._datapath.mtu),
             ResultInterface(host_end, host_mac, attachment.mtu),
             ResultInterface(call.interface, attachment.mac, attachment.mtu, call.netns),
         )
@@ -234,9 +234,9 @@ class WeaveNetPlugin:
 
     def _build_dns_settings(self, call: CniCall, delegated: DnsSettings) -> DnsSettings:
         bridge = self._address_manager.bridge
-        if not call.conf.uses_weave_dns or bridge is None or not self._host.domain:
+        if not call.conf.uses_weave_dns or bridge is None or not self._settings.domain:
             return call.conf.dns.with_defaults(delegated)
-        domain = self._host.domain.rstrip(".")
+        domain = self._settings.domain.rstrip(".")
         return call.conf.dns.with_defaults(DnsSettings((str(bridge.ip),), domain, (domain,))).with_defaults(delegated)
 
     def _has_attachment_record(self, call: CniCall) -> bool:
@@ -245,7 +245,7 @@ class WeaveNetPlugin:
             for attachment in self._containers.attachments()
         )
         held = self._address_manager.lookup(owner_id_of(call.container, call.interface), None)
-        return recorded and (bool(held) or not call.conf.ipam.is_weave_ipam or not self._host.ranges)
+        return recorded and (bool(held) or not call.conf.ipam.is_weave_ipam or not self._settings.ranges)
 
 
 def valid_attachments(call: CniCall) -> frozenset[tuple[str, str]]:

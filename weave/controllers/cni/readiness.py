@@ -23,8 +23,8 @@ class CniAddPreconditions:
         required but not yet loaded.
         """
         self._address_manager = address_manager
-        self._problem = problem
-        self._is_guarded = is_guarded
+        self._not_ready_reason = problem
+        self._is_policy_enforced = is_guarded
 
     def require_policy_enforced(self, code: ErrorCode) -> None:
         """Raise `CniError` with `code` if network policy is expected but not yet loaded in the kernel.
@@ -32,7 +32,7 @@ class CniAddPreconditions:
         It is not enough to install weave's CNI configuration file only after the policy is loaded: after a reboot, the
         file already exists, so the runtime calls weave immediately.
         """
-        if not self._is_guarded():
+        if not self._is_policy_enforced():
             raise CniError(
                 code,
                 "the router runs with --expect-npc, but the policy controller has no rules in the "
@@ -41,7 +41,7 @@ class CniAddPreconditions:
 
     async def check(self, *, allocates: bool) -> None:
         """Raise `CniError` with the reason if the router is not ready for CNI ADD."""
-        problem = self._problem()
+        problem = self._not_ready_reason()
         if problem is not None:
             raise CniError(ErrorCode.UNAVAILABLE, problem)
         if not allocates or not self._address_manager.has_ipam_range:

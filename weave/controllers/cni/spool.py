@@ -54,7 +54,7 @@ class CniDelSpool:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._heartbeat = directory.parent / ALIVE
+        self._heartbeat_file = directory.parent / ALIVE
 
     def drop_request(self, plugin: str, container: str, interface: str) -> None:
         """Drop the spooled DEL request for an interface that is being added again."""
@@ -87,12 +87,12 @@ class CniDelSpool:
 
     def _touch_heartbeat(self) -> None:
         try:
-            self._heartbeat.parent.mkdir(parents=True, exist_ok=True)
-            self._heartbeat.touch(mode=0o644)
+            self._heartbeat_file.parent.mkdir(parents=True, exist_ok=True)
+            self._heartbeat_file.touch(mode=0o644)
         except OSError as exc:
             log.warning(
                 "cannot update the heartbeat file; CNI plugins will not wait for this router during a restart",
-                extra=fields(file=self._heartbeat, reason=exc.strerror),
+                extra=fields(file=self._heartbeat_file, reason=exc.strerror),
             )
 
     def _queued_files(self) -> Iterator[tuple[Path, str]]:

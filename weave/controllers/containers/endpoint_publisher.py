@@ -29,10 +29,10 @@ class EndpointPublisher:
     def __init__(self, mesh: MeshService, local_peer: PeerName) -> None:
         self._mesh = mesh
         self._local_peer = local_peer
-        self._local: dict[str, Endpoint] = {}
+        self._local_endpoints: dict[str, Endpoint] = {}
         self._labels: Counter[str] = Counter()
         """The number of local endpoints with each label."""
-        self._pending: dict[bytes, bytes | None] = {}
+        self._unpublished_entries: dict[bytes, bytes | None] = {}
         """Entries to publish, by key; None deletes an entry."""
         self.reconciler = Reconciler(
             "endpoints", self._publish, impact="endpoints are not announced", debounce_s=DEBOUNCE_S
@@ -41,7 +41,7 @@ class EndpointPublisher:
 
     def local_endpoints(self) -> list[Endpoint]:
         """Return the local endpoints, sorted by MAC."""
-        return [self._local[mac] for mac in sorted(self._local)]
+        return [self._local_endpoints[mac] for mac in sorted(self._local_endpoints)]
 
     def has_label(self, name: str) -> bool:
         """Return whether any local endpoint has this label."""
@@ -49,7 +49,7 @@ class EndpointPublisher:
 
     def owner_of(self, mac: str) -> tuple[str, str] | None:
         """Return the local container and interface with this MAC, or None."""
-        endpoint = self._local.get(mac)
+        endpoint = self._local_endpoints.get(mac)
         return None if endpoint is None else (endpoint.container, endpoint.interface)
 
     def validate(self, endpoint: Endpoint) -> None:
@@ -63,32 +63,32 @@ class EndpointPublisher:
         start even if an earlier release has stored an endpoint that peers reject.
         """
         local = replace(endpoint, peer=self._local_peer)
-        if self._local.get(local.mac) == local:
+        if self._local_endpoints.get(local.mac) == local:
             return
         key, value = encode_endpoint(local)
         self._remove_local_endpoint(local.mac)
-        self._local[local.mac] = local
+        self._local_endpoints[local.mac] = local
         self._labels.update(local.labels.keys())
         self._enqueue(key, value)
 
     def withdraw(self, mac: str, container: str, interface: str) -> None:
         """Queue the withdrawal of an endpoint, unless its MAC now belongs to another container or interface."""
-        local = self._local.get(mac)
+        local = self._local_endpoints.get(mac)
         if local is not None and (local.container, local.interface) == (container, interface):
             self._remove_local_endpoint(mac)
             self._enqueue(mac_to_key(mac), None)
 
     def _remove_local_endpoint(self, mac: str) -> None:
-        if mac in self._local:
-            self._labels -= Counter(self._local.pop(mac).labels.keys())
+        if mac in self._local_endpoints:
+            self._labels -= Counter(self._local_endpoints.pop(mac).labels.keys())
 
     def _enqueue(self, key: bytes, value: bytes | None) -> None:
-        self._pending[key] = value
+        self._unpublished_entries[key] = value
         self.reconciler.trigger()
 
     async def _publish(self) -> None:
-        pending = self._pending
-        self._pending = {}
+        pending = self._unpublished_entries
+        self._unpublished_entries = {}
         for key, value in pending.items():
             try:
                 self._mesh.publish(CHANNEL, key, value)

@@ -19,24 +19,24 @@ class EndpointTable:
     def __init__(self) -> None:
         self.conflicts = 0
         """How often a peer announced a MAC that another peer also announced."""
-        self._reachable: frozenset[PeerName] = frozenset()
-        self._announced: dict[str, tuple[Endpoint, ...]] = {}
+        self._reachable_peers: frozenset[PeerName] = frozenset()
+        self._announced_by_mac: dict[str, tuple[Endpoint, ...]] = {}
         """The announced endpoints by MAC, at most one from each peer."""
         self._macs_by_address: dict[bytes, tuple[str, ...]] = {}
         """The MACs that are announced with an address, by the packed address."""
         self._macs: dict[PeerName, set[str]] = {}
-        self._best: dict[str, Endpoint] = {}
+        self._preferred_by_mac: dict[str, Endpoint] = {}
         """The selected endpoint of each MAC."""
-        self._chosen: dict[str, Endpoint] = {}
+        self._effective_by_mac: dict[str, Endpoint] = {}
         """The same endpoints, without addresses that a reachable peer has."""
-        self._sorted: Sequence[Endpoint] | None = None
+        self._sorted_endpoints: Sequence[Endpoint] | None = None
 
     def put(self, peer: PeerName, mac: str, endpoint: Endpoint | None) -> None:
         """Set the endpoint that a peer announces for a MAC; None withdraws the endpoint."""
-        previous = next((claim for claim in self._announced.get(mac, ()) if claim.peer == peer), None)
+        previous = next((claim for claim in self._announced_by_mac.get(mac, ()) if claim.peer == peer), None)
         if previous == endpoint:
             return
-        claims = tuple(claim for claim in self._announced.get(mac, ()) if claim is not previous)
+        claims = tuple(claim for claim in self._announced_by_mac.get(mac, ()) if claim is not previous)
         if previous is None and claims:
             self.conflicts += 1
         touched = self._announced_ips([mac])
@@ -44,29 +44,29 @@ class EndpointTable:
         if endpoint is not None:
             claims += (endpoint,)
         if claims:
-            self._announced[mac] = claims
+            self._announced_by_mac[mac] = claims
         else:
-            del self._announced[mac]
+            del self._announced_by_mac[mac]
         self._resolve_duplicate_macs([mac], touched)
 
     def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
-        changed = self._reachable ^ peers
-        self._reachable = peers
+        changed = self._reachable_peers ^ peers
+        self._reachable_peers = peers
         macs = [mac for peer in changed for mac in self._macs.get(peer, ())]
         if macs:
             self._resolve_duplicate_macs(macs, self._announced_ips(macs))
 
     def endpoints(self) -> Sequence[Endpoint]:
         """Return the remote endpoints, one per MAC, sorted by MAC. The result is cached until the table changes."""
-        if self._sorted is None:
-            self._sorted = tuple(self._chosen[mac] for mac in sorted(self._chosen))
-        return self._sorted
+        if self._sorted_endpoints is None:
+            self._sorted_endpoints = tuple(self._effective_by_mac[mac] for mac in sorted(self._effective_by_mac))
+        return self._sorted_endpoints
 
     def by_address(self, address: IPAddress) -> list[Endpoint]:
         """Return the remote endpoints that have this IP address, at most one for each MAC."""
         packed = address.packed
-        candidates = (self._chosen[mac] for mac in self._macs_by_address.get(packed, ()))
+        candidates = (self._effective_by_mac[mac] for mac in self._macs_by_address.get(packed, ()))
         return [
             endpoint
             for endpoint in candidates
@@ -75,11 +75,11 @@ class EndpointTable:
 
     def by_mac(self, mac: str) -> Endpoint | None:
         """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
-        return self._chosen.get(mac)
+        return self._effective_by_mac.get(mac)
 
     def has_mac_or_ip_conflict(self, endpoint: Endpoint) -> bool:
         """Return whether a remote endpoint in the table has the same MAC as `endpoint`, or one of its IPs."""
-        return endpoint.mac in self._chosen or any(self.by_address(address.ip) for address in endpoint.addresses)
+        return endpoint.mac in self._effective_by_mac or any(self.by_address(address.ip) for address in endpoint.addresses)
 
     def _update_indexes(self, peer: PeerName, mac: str, previous: Endpoint | None, endpoint: Endpoint | None) -> None:
         macs = self._macs.setdefault(peer, set())
@@ -91,7 +91,7 @@ class EndpointTable:
                 del self._macs[peer]
         held = {
             interface_address.packed
-            for claim in self._announced.get(mac, ())
+            for claim in self._announced_by_mac.get(mac, ())
             if claim is not previous
             for interface_address in claim.addresses
         }
@@ -110,7 +110,7 @@ class EndpointTable:
         return {
             interface_address.packed
             for mac in macs
-            for claim in self._announced.get(mac, ())
+            for claim in self._announced_by_mac.get(mac, ())
             for interface_address in claim.addresses
         }
 
@@ -120,28 +120,28 @@ class EndpointTable:
         Also resolve the IP conflicts of every MAC that shares an IP with these MACs, or that has an IP in `touched`.
         """
         for mac in macs:
-            claims = self._announced.get(mac)
+            claims = self._announced_by_mac.get(mac)
             if claims is None:
-                self._best.pop(mac, None)
+                self._preferred_by_mac.pop(mac, None)
             else:
-                self._best[mac] = min(claims, key=self._preference_key)
+                self._preferred_by_mac[mac] = min(claims, key=self._preference_key)
         sharing = {
             owner for address in touched | self._announced_ips(macs) for owner in self._macs_by_address.get(address, ())
         }
         for mac in sharing.union(macs):
-            best = self._best.get(mac)
+            best = self._preferred_by_mac.get(mac)
             if best is None:
-                self._chosen.pop(mac, None)
+                self._effective_by_mac.pop(mac, None)
             else:
-                self._chosen[mac] = self._omit_reassigned_addresses(best)
-        self._sorted = None
+                self._effective_by_mac[mac] = self._omit_reassigned_addresses(best)
+        self._sorted_endpoints = None
 
     def _preference_key(self, endpoint: Endpoint) -> tuple[bool, str]:
-        return endpoint.peer not in self._reachable, str(endpoint.peer)
+        return endpoint.peer not in self._reachable_peers, str(endpoint.peer)
 
     def _omit_reassigned_addresses(self, endpoint: Endpoint) -> Endpoint:
         """Return the endpoint; if its host is unreachable, omit IPs that a reachable host announces for another MAC."""
-        if endpoint.peer in self._reachable:
+        if endpoint.peer in self._reachable_peers:
             return endpoint
         left = tuple(
             interface_address
@@ -151,9 +151,9 @@ class EndpointTable:
         return endpoint if left == endpoint.addresses else replace(endpoint, addresses=left)
 
     def _is_announced_by_reachable_peer(self, address: bytes, except_mac: str) -> bool:
-        competitors = (self._best[mac] for mac in self._macs_by_address.get(address, ()) if mac != except_mac)
+        competitors = (self._preferred_by_mac[mac] for mac in self._macs_by_address.get(address, ()) if mac != except_mac)
         return any(
-            competitor.peer in self._reachable
+            competitor.peer in self._reachable_peers
             and any(address == interface_address.packed for interface_address in competitor.addresses)
             for competitor in competitors
         )

@@ -67,12 +67,12 @@ class HostExposure:
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
         self._remote_endpoints = remote_endpoints
-        self._unrecorded: list[IPInterface] = []
+        self._unrecorded_addresses: list[IPInterface] = []
         """Addresses on the bridge that a previous router process assigned, if the state file was lost."""
         self._lock = trio.Lock()
         """Runs one request at a time, so that a rollback cannot affect another request."""
-        self._exposed: dict[IPInterface, _ExposedAddress] = {}
-        self._outbound: set[IPInterface] = set()
+        self._exposed_addresses: dict[IPInterface, _ExposedAddress] = {}
+        self._outbound_gateways: set[IPInterface] = set()
         """The outbound gateways. If such an IP is also exposed, the settings of `weave expose` apply."""
         self.on_addresses = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
@@ -81,11 +81,11 @@ class HostExposure:
     @property
     def is_exposed(self) -> bool:
         """Return whether `weave expose` has given this host an address in the overlay network."""
-        return bool(self._exposed)
+        return bool(self._exposed_addresses)
 
     def is_exposed_for_ip_version(self, version: int) -> bool:
         """Return whether `weave expose` has given this host an address of this IP version."""
-        return any(address.version == version for address in self._exposed)
+        return any(address.version == version for address in self._exposed_addresses)
 
     @property
     def bridge_subnets(self) -> frozenset[IPNetwork]:
@@ -95,22 +95,22 @@ class HostExposure:
     @property
     def exposed_subnets(self) -> frozenset[IPNetwork]:
         """Return the subnets in which `weave expose` has given this host an address."""
-        return frozenset(address.network for address in self._exposed)
+        return frozenset(address.network for address in self._exposed_addresses)
 
     @property
     def outbound_subnets(self) -> frozenset[IPNetwork]:
         """Return the subnets in which this host has an outbound gateway."""
-        return frozenset(address.network for address in self._outbound)
+        return frozenset(address.network for address in self._outbound_gateways)
 
     @property
     def gateways(self) -> list[IPInterface]:
         """Return the addresses from `weave expose` whose subnets this host masquerades."""
-        return [exposed.address for exposed in self._exposed.values() if exposed.masquerade]
+        return [exposed.address for exposed in self._exposed_addresses.values() if exposed.masquerade]
 
     @property
     def is_gateway(self) -> bool:
         """Return whether this host masquerades container traffic to external networks."""
-        return bool(self.gateways or self._outbound.difference(self._exposed))
+        return bool(self.gateways or self._outbound_gateways.difference(self._exposed_addresses))
 
     async def recover(self) -> None:
         """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
@@ -119,18 +119,18 @@ class HostExposure:
             address = parse_interface(without_zone(key.decode()))
             if key != str(address).encode():  # an older version stored a zone identifier
                 await self._store.commit([Delete(TABLE, key), Put(TABLE, str(address).encode(), value)])
-            self._exposed[address] = _ExposedAddress(address, expect_bool(row.get("masquerade"), "masquerade"))
-        self._outbound = {parse_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
-        desired = {*self._exposed, *self._outbound, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
-        masqueraded = {address for address, exposed in self._exposed.items() if exposed.masquerade}
-        masqueraded |= self._outbound.difference(self._exposed)
+            self._exposed_addresses[address] = _ExposedAddress(address, expect_bool(row.get("masquerade"), "masquerade"))
+        self._outbound_gateways = {parse_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
+        desired = {*self._exposed_addresses, *self._outbound_gateways, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
+        masqueraded = {address for address, exposed in self._exposed_addresses.items() if exposed.masquerade}
+        masqueraded |= self._outbound_gateways.difference(self._exposed_addresses)
         if not desired:
-            self._unrecorded = [
+            self._unrecorded_addresses = [
                 address
                 for address in self._datapath.bridge_addresses()
                 if self._address_manager.is_in_range(address.ip)
             ]
-        await self._datapath.restore_exposed_addresses([*desired, *self._unrecorded], masqueraded, self._exposed)
+        await self._datapath.restore_exposed_addresses([*desired, *self._unrecorded_addresses], masqueraded, self._exposed_addresses)
         self._address_manager.adopt_bridge_address(self._choose_primary_address())
         self.publish_bridge_addresses()
 
@@ -141,7 +141,7 @@ class HostExposure:
         bridge IPs count as added by a user, and stay unchanged.
         """
         task_status.started()
-        for address in self._unrecorded:
+        for address in self._unrecorded_addresses:
             try:
                 await self._address_manager.allocate(EXPOSE_OWNER_ID, SpecificAddress(address))
                 self._remote_endpoints.refuse_duplicate_address("", address.ip)
@@ -167,7 +167,7 @@ class HostExposure:
     def _choose_primary_address(self) -> IPInterface | None:
         """Choose the bridge's primary IP among the host's overlay IPs, preferring one not added by `weave expose`."""
         held = self._address_manager.lookup(EXPOSE_OWNER_ID, self._address_manager.default_subnet)
-        return min(held, key=lambda address: (address in self._exposed, int(address)), default=None)
+        return min(held, key=lambda address: (address in self._exposed_addresses, int(address)), default=None)
 
     async def expose(
         self, requests: Sequence[AddressRequest], fqdn: str | None, *, masquerade: bool
@@ -184,7 +184,7 @@ class HostExposure:
         async with rollback_on_error() as undo:
             undo.callback(self.publish_bridge_addresses)
             held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
-            refuse_prefix_length_mismatch(requests, {*held, *self._exposed})
+            refuse_prefix_length_mismatch(requests, {*held, *self._exposed_addresses})
             addresses = [await self._reserve_address(request, held, undo) for request in requests]
             self._endpoint_publisher.validate(
                 self._build_bridge_endpoint({*self._datapath.bridge_addresses(), *addresses})
@@ -197,7 +197,7 @@ class HostExposure:
                 )
             )
             for address in addresses:
-                undo.push_async_callback(self._roll_back_address, address, self._exposed.get(address), held)
+                undo.push_async_callback(self._roll_back_address, address, self._exposed_addresses.get(address), held)
                 await self._store_address(_ExposedAddress(address, masquerade))
                 await self._datapath.expose(address, masquerade=masquerade)
             if names:
@@ -231,7 +231,7 @@ class HostExposure:
             await self._delete_stored_address(address)
         if before is not None:
             await self._datapath.expose(address, masquerade=before.masquerade)
-        elif address in self._outbound:
+        elif address in self._outbound_gateways:
             await self._datapath.expose(address, masquerade=True)
         elif address in allocated or address == self._address_manager.bridge:
             await self._datapath.unexpose(address)
@@ -244,11 +244,11 @@ class HostExposure:
         self._name_registrar.publish_stored_changes(gone)
 
     async def _store_address(self, exposed: _ExposedAddress) -> None:
-        self._exposed[exposed.address] = exposed
+        self._exposed_addresses[exposed.address] = exposed
         await self._store.commit([Put(TABLE, str(exposed.address).encode(), pack({"masquerade": exposed.masquerade}))])
 
     async def _delete_stored_address(self, address: IPInterface) -> None:
-        self._exposed.pop(address, None)
+        self._exposed_addresses.pop(address, None)
         await self._store.commit([Delete(TABLE, str(address).encode())])
 
     async def ensure_gateway(self, subnet: IPNetwork, *, masquerade: bool) -> IPInterface:
@@ -275,7 +275,7 @@ class HostExposure:
     async def add_outbound_gateway(self, subnet: IPNetwork) -> IPInterface:
         """Return the host's outbound gateway in a container subnet. The first call allocates the address."""
         async with self._lock, rollback_on_error() as undo:
-            address = next((address for address in self._outbound if address.network == subnet), None)
+            address = next((address for address in self._outbound_gateways if address.network == subnet), None)
             if address is not None:
                 return address
             undo.callback(self.publish_bridge_addresses)
@@ -284,7 +284,7 @@ class HostExposure:
             self._endpoint_publisher.validate(
                 self._build_bridge_endpoint({*self._datapath.bridge_addresses(), address})
             )
-            if address not in self._exposed:
+            if address not in self._exposed_addresses:
                 undo.push_async_callback(self._roll_back_address, address, None, held)
                 await self._datapath.expose(address, masquerade=True)
             await self._store_outbound_gateway(address)
@@ -301,19 +301,19 @@ class HostExposure:
             for address in self.gateways:
                 if address.network not in self.outbound_subnets and address.network in used_subnets():
                     await self._store_outbound_gateway(address)
-            for address in sorted(self._outbound, key=int):
+            for address in sorted(self._outbound_gateways, key=int):
                 if address.network not in used_subnets():
                     await self._remove_outbound_gateway(address)
 
     async def _store_outbound_gateway(self, address: IPInterface) -> None:
         await self._store.commit([Put(OUTBOUND_TABLE, str(address).encode(), b"")])
-        self._outbound.add(address)
+        self._outbound_gateways.add(address)
 
     async def _remove_outbound_gateway(self, address: IPInterface) -> None:
-        if address not in self._exposed:
+        if address not in self._exposed_addresses:
             await self._withdraw_address(address, keeps_on_bridge=address == self._address_manager.bridge)
         await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
-        self._outbound.discard(address)
+        self._outbound_gateways.discard(address)
         self.publish_bridge_addresses()
 
     async def _withdraw_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:
@@ -327,7 +327,7 @@ class HostExposure:
 
     def _find_exposed_address(self, subnet: IPNetwork) -> IPInterface | None:
         held = self._address_manager.lookup(EXPOSE_OWNER_ID, subnet)
-        return next((address for address in held if address in self._exposed), None)
+        return next((address for address in held if address in self._exposed_addresses), None)
 
     async def hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         """Undo `weave expose` for host addresses. The DNS server's address and outbound gateways stay."""
@@ -339,10 +339,10 @@ class HostExposure:
 
     async def _hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         kept = self._address_manager.bridge
-        held = {*self._exposed, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
-        if kept is not None and kept not in self._exposed and self._name_registrar.is_enabled:
+        held = {*self._exposed_addresses, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
+        if kept is not None and kept not in self._exposed_addresses and self._name_registrar.is_enabled:
             held.discard(kept)
-        held -= self._outbound.difference(self._exposed)
+        held -= self._outbound_gateways.difference(self._exposed_addresses)
         hidden = sorted(
             (
                 address
@@ -354,7 +354,7 @@ class HostExposure:
         for address in hidden:
             await self._delete_stored_address(address)
             await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
-            if address in self._outbound:
+            if address in self._outbound_gateways:
                 await self._datapath.expose(address, masquerade=True)
             else:
                 await self._withdraw_address(

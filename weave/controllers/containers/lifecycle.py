@@ -75,10 +75,10 @@ class Containers:
         self._address_manager = address_manager
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
-        self._admission = admission
+        self._policy_gate = admission
         self._remote_endpoints = remote_endpoints
         self._records = AttachmentRecords(store, copies, endpoint_publisher, is_restored=is_restored)
-        self._attached = self._records.attached
+        self._attachments = self._records.attached
         self._container_locks = ContainerLocks()
         self.recovery = ContainerRecovery(
             records=self._records,
@@ -106,7 +106,7 @@ class Containers:
 
     def findings(self) -> Iterable[Finding]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
-        has_interface = {attachment: self._datapath.has_host_end(*key) for key, attachment in self._attached.items()}
+        has_interface = {attachment: self._datapath.has_host_end(*key) for key, attachment in self._attachments.items()}
         return self.lost.findings(
             [attachment for attachment in has_interface if has_interface[attachment]],
             [attachment for attachment in has_interface if not has_interface[attachment]],
@@ -114,17 +114,17 @@ class Containers:
 
     def attachments(self) -> list[ContainerAttachment]:
         """Return all attachments, sorted by container and interface."""
-        return [self._attached[key] for key in sorted(self._attached)]
+        return [self._attachments[key] for key in sorted(self._attachments)]
 
     async def _collect_garbage(self) -> None:
         """Detach the containers whose interface was deleted."""
-        suspects = dict(self._attached)
+        suspects = dict(self._attachments)
         alive = {(actual.container, actual.interface): actual for actual in await self._datapath.attachments()}
         self._update_mtus({key: actual.mtu for key, actual in alive.items()})
         for key in sorted(suspects.keys() - alive.keys()):
             async with self._container_locks.hold(key[0]):
                 # A link dump can miss a device, and this releases an address: also look the device up by name.
-                if self._attached.get(key) is suspects[key] and not self._datapath.has_host_end(*key):
+                if self._attachments.get(key) is suspects[key] and not self._datapath.has_host_end(*key):
                     log.info("container is gone", extra=fields(container=key[0], interface=key[1]))
                     await self._remove_attachment(suspects[key])
                     self.lost.add(suspects[key])
@@ -132,9 +132,9 @@ class Containers:
     def _update_mtus(self, mtus: Mapping[tuple[str, str], int]) -> None:
         """Update the recorded MTU of each attachment after the overlay MTU has changed."""
         for key, mtu in mtus.items():
-            held = self._attached.get(key)
+            held = self._attachments.get(key)
             if held is not None and held.mtu != mtu:
-                self._attached[key] = replace(held, mtu=mtu)
+                self._attachments[key] = replace(held, mtu=mtu)
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         """Attach a container to the network; undo all steps if one fails or the request is cancelled.
@@ -191,9 +191,9 @@ class Containers:
                 self._refuse_duplicate_mac(spec, attachment.mac)
             undo.callback(self._roll_back_endpoint_gossip, attachment, before, names)
             self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
-            self._attached[attachment_key(attachment)] = attachment
+            self._attachments[attachment_key(attachment)] = attachment
             self._name_registrar.publish_stored_changes(names)
-            await self._admission.wait_for_policy(attachment.container, [address.ip for address in addresses])
+            await self._policy_gate.wait_for_policy(attachment.container, [address.ip for address in addresses])
             await self.on_attached(attachment)
         if before is None or before.addresses != attachment.addresses:
             log.info(
@@ -213,7 +213,7 @@ class Containers:
         With `spec.fail_if_exists`, an attachment is never returned: raise `Conflict` if its interface still exists in
         the kernel, and delete the attachment if its interface is gone.
         """
-        before = self._attached.get((spec.container, spec.interface))
+        before = self._attachments.get((spec.container, spec.interface))
         if before is None or not spec.fail_if_exists:
             return before
         await self.refuse_if_attached(spec.container, spec.interface)
@@ -223,7 +223,7 @@ class Containers:
     async def refuse_if_attached(self, container: str, interface: str) -> None:
         """Raise `Conflict` if this interface is already attached and still exists in the kernel."""
         key = (container, interface)
-        if key in self._attached and any(
+        if key in self._attachments and any(
             key == (actual.container, actual.interface) for actual in await self._datapath.attachments()
         ):
             raise Conflict(f"{interface} of container {short_id(container)} is already attached; detach it first")
@@ -330,10 +330,10 @@ class Containers:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
         self._name_registrar.publish_stored_changes(self._name_registrar.withdrawal_rows(names))
         if existing is None:
-            self._attached.pop(attachment_key(attachment), None)
+            self._attachments.pop(attachment_key(attachment), None)
             self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
             return
-        self._attached[attachment_key(existing)] = existing
+        self._attachments[attachment_key(existing)] = existing
         self._endpoint_publisher.announce(attachment_to_endpoint(existing))
 
     async def detach(self, spec: DetachSpec) -> list[IPInterface]:
@@ -342,9 +342,9 @@ class Containers:
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
             self.lost.forget(container=spec.container)
-            for key in sorted(key for key in self._attached if key[0] == spec.container):
+            for key in sorted(key for key in self._attachments if key[0] == spec.container):
                 if spec.interface in (None, key[1]):
-                    removed += await self._detach_interface(self._attached[key], spec.requests)
+                    removed += await self._detach_interface(self._attachments[key], spec.requests)
             if not removed and not spec.requests:
                 await self._remove_unrecorded_attachments(spec.container, spec.interface)
             return removed
@@ -355,7 +355,7 @@ class Containers:
         The IPs stay the same.
         """
         async with self._container_locks.hold(container), self._container_locks.hold(new_container):
-            held = self._attached.get((container, interface))
+            held = self._attachments.get((container, interface))
             if held is None:
                 return
             renamed = replace(held, container=new_container, labels=check_labels(labels))
@@ -369,18 +369,18 @@ class Containers:
                 self._endpoint_publisher.withdraw(held.mac, container, interface)
                 await self._records.store_and_gossip(renamed)
                 await self._records.delete(held)
-                self._attached.pop((container, interface), None)
+                self._attachments.pop((container, interface), None)
 
     async def remove_stored_dns_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove DNS names from the attachment records, so that the names are not registered again.
 
         The arguments select the names to remove. An argument of None matches any value.
         """
-        for key in sorted(self._attached):
+        for key in sorted(self._attachments):
             if container not in (None, key[0]):
                 continue
             async with self._container_locks.hold(key[0]):
-                attachment = self._attached.get(key)
+                attachment = self._attachments.get(key)
                 if attachment is None or address not in (
                     None,
                     *(interface_address.ip for interface_address in attachment.addresses),
@@ -429,13 +429,13 @@ class Containers:
             await self._datapath.detach(container, interface)
             self._endpoint_publisher.withdraw(attachment.mac, container, interface)
             await self._release_addresses(container, interface)
-            is_last = not any(other != (container, interface) for other in self._attached if other[0] == container)
+            is_last = not any(other != (container, interface) for other in self._attachments if other[0] == container)
             names = self._name_registrar.container_removal_rows(
                 container, None if is_last else [address.ip for address in attachment.addresses]
             )
             await self._records.delete(attachment, names)
             self._name_registrar.publish_stored_changes(names)
-            self._attached.pop((container, interface), None)
+            self._attachments.pop((container, interface), None)
 
     async def _remove_unrecorded_attachments(self, container: str, interface: str | None) -> None:
         """Remove a container's interfaces and IPs that the state file does not list, as after a failed rollback."""

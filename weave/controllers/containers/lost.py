@@ -18,21 +18,21 @@ class DeletedInterfaceTracker:
     """Tracks interfaces that vanished from running containers, until the container exits, detaches or reattaches."""
 
     def __init__(self) -> None:
-        self._lost: dict[ContainerAttachment, str] = {}
+        self._netns_by_lost_attachment: dict[ContainerAttachment, str] = {}
         """The identity of the container's network namespace at the time of the loss, the latest loss last."""
 
     def add(self, attachment: ContainerAttachment) -> None:
         """Record that the interface of an attachment no longer exists."""
         rows = [
-            (attachment, identity) for attachment, identity in self._lost.items() if _netns_exists(attachment, identity)
+            (attachment, identity) for attachment, identity in self._netns_by_lost_attachment.items() if _netns_exists(attachment, identity)
         ]
-        self._lost = dict([*rows, (attachment, read_netns_identity(str(attachment.netns)))][-MAX_LOST:])
+        self._netns_by_lost_attachment = dict([*rows, (attachment, read_netns_identity(str(attachment.netns)))][-MAX_LOST:])
 
     def forget(self, *, container: str = "", network: str = "") -> None:
         """Stop reporting the missing interfaces of a container or network, after a request to detach them."""
-        self._lost = {
+        self._netns_by_lost_attachment = {
             attachment: identity
-            for attachment, identity in self._lost.items()
+            for attachment, identity in self._netns_by_lost_attachment.items()
             if attachment.container != container and attachment.network != network
         }
 
@@ -46,7 +46,7 @@ class DeletedInterfaceTracker:
         """
         present = {(attachment.container, place) for attachment in attached for place in _name_and_subnets(attachment)}
         for attachment, identity in {
-            **self._lost,
+            **self._netns_by_lost_attachment,
             **{row: read_netns_identity(str(row.netns)) for row in vanished},
         }.items():
             if _netns_exists(attachment, identity) and not any(

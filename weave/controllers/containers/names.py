@@ -39,13 +39,13 @@ class NameRegistrar:
         is_restored: bool,
     ) -> None:
         """`is_restored` means that the state file is a backup, which may have names that were removed since."""
-        self._removed = removed
+        self._tombstones = removed
         self._is_restored = is_restored
         self._store = store
         self._mesh = mesh
         self._record_store = record_store
         self._local_peer = local_peer
-        self._registered: set[bytes] = set()
+        self._registered_keys: set[bytes] = set()
         """The keys of the local entries."""
 
     @property
@@ -76,8 +76,8 @@ class NameRegistrar:
 
     async def recover(self) -> None:
         """Publish the stored names again after a restart."""
-        if self._is_restored and self._removed.keys:
-            await self._store.commit([Delete(TABLE, key) for key in self._removed.keys])
+        if self._is_restored and self._tombstones.keys:
+            await self._store.commit([Delete(TABLE, key) for key in self._tombstones.keys])
         for key, value in sorted((await self._store.read(TABLE)).items()):
             self._publish(key, value)
 
@@ -106,7 +106,7 @@ class NameRegistrar:
         rows = [self.record_store.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
         for key, value in rows:
             self._mesh.check_publishable(CHANNEL, key, value)
-        return [Put(TABLE, key, value) for key, value in rows if key not in self._registered]
+        return [Put(TABLE, key, value) for key, value in rows if key not in self._registered_keys]
 
     def container_removal_rows(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
         """Return the state file changes that delete a container's DNS names for `addresses` (None: all addresses).
@@ -141,7 +141,7 @@ class NameRegistrar:
         keys = self._record_store.remove(container, fqdn, address)
         if keys:
             await self._store.commit([Delete(TABLE, key) for key in keys])
-            self._removed.add(keys)
+            self._tombstones.add(keys)
         for key in keys:
             self._publish(key, None)
 
@@ -156,10 +156,10 @@ class NameRegistrar:
 
     def _publish(self, key: bytes, value: bytes | None) -> None:
         if value is None:
-            self._registered.discard(key)
+            self._registered_keys.discard(key)
         else:
-            self._registered.add(key)
-            self._removed.discard(key)
+            self._registered_keys.add(key)
+            self._tombstones.discard(key)
         if self._record_store is not None:
             self._record_store.entries_changed([(self._local_peer, key, value)])
         self._mesh.publish(CHANNEL, key, value)

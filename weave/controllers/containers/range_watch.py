@@ -26,7 +26,7 @@ class RouteOverlapMonitor:
         self.warnings: list[str] = []
         self._datapath = datapath
         self._ranges = ranges
-        self._allocated = allocated
+        self._allocated_addresses = allocated
         self.reconciler = Reconciler(
             "route-overlaps",
             self._poll,
@@ -35,7 +35,7 @@ class RouteOverlapMonitor:
         )
 
     async def _poll(self) -> None:
-        held = frozenset(self._allocated())
+        held = frozenset(self._allocated_addresses())
         warnings = [
             overlap_warning(route, range_)
             for range_ in self._ranges

@@ -65,8 +65,8 @@ class ContainerRecovery:
         self._endpoint_publisher = endpoint_publisher
         self._remote_endpoints = remote_endpoints
         self._container_locks = container_locks
-        self._drop = drop
-        self._orphans: list[ContainerAttachment] = []
+        self._remove_attachment = drop
+        self._orphaned_attachments: list[ContainerAttachment] = []
 
     async def recover(self) -> None:
         """At start-up, announce the running containers, and release the IPs of exited containers.
@@ -115,7 +115,7 @@ class ContainerRecovery:
     async def _remove_exited_container(self, row: ContainerAttachment) -> None:
         """Clean up after a container that exited while the router was down. On failure, garbage collection retries."""
         try:
-            await self._drop(row)
+            await self._remove_attachment(row)
         except EnvironmentFailure as exc:
             log.warning(
                 "cannot release the resources of a removed container; retrying",
@@ -143,7 +143,7 @@ class ContainerRecovery:
         await self._records.store_and_gossip(attachment, names)
         self._name_registrar.publish_stored_changes(names)
         claims = tuple(address for address in unclaimed if address not in stolen)
-        self._orphans.append(replace(attachment, addresses=claims))
+        self._orphaned_attachments.append(replace(attachment, addresses=claims))
 
     def _name_registration_rows(self, attachment: ContainerAttachment) -> list[Change]:
         """Return the rows that register a recovered container's DNS names."""
@@ -196,7 +196,7 @@ class ContainerRecovery:
         """
         task_status.started()
         claims: list[tuple[ContainerAttachment, IPInterface, Reservation]] = []
-        for orphan, address in [(row, address) for row in self._orphans for address in row.addresses]:
+        for orphan, address in [(row, address) for row in self._orphaned_attachments for address in row.addresses]:
             try:  # all at once, before another request can get one of them
                 claims.append(
                     (

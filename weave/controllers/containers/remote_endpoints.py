@@ -54,8 +54,8 @@ class GossipedAddressTracker:
     """Tracks which peers announce which addresses, and notifies the allocator of changes."""
 
     def __init__(self, notify: Callable[[Announced], None]) -> None:
-        self._notify = notify
-        self._of_entry: dict[tuple[PeerName, bytes], frozenset[IPAddress]] = {}
+        self._on_addresses_changed = notify
+        self._addresses_by_entry: dict[tuple[PeerName, bytes], frozenset[IPAddress]] = {}
         self._entries: dict[IPAddress, set[tuple[PeerName, bytes]]] = {}
 
     def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
@@ -63,10 +63,10 @@ class GossipedAddressTracker:
         touched: dict[IPAddress, None] = {}
         for change in changes:
             entry = (change.owner, change.key)
-            before = self._of_entry.pop(entry, frozenset())
+            before = self._addresses_by_entry.pop(entry, frozenset())
             now = _decode_addresses(change)
             if now:
-                self._of_entry[entry] = now
+                self._addresses_by_entry[entry] = now
             for address in before - now:
                 self._entries[address].remove(entry)
             for address in now - before:
@@ -77,7 +77,7 @@ class GossipedAddressTracker:
             if not peers:
                 del self._entries[address]
         if changed:
-            self._notify(changed)
+            self._on_addresses_changed(changed)
 
 
 def announced_addresses(changes: Iterable[ChannelChange]) -> list[IPAddress]:

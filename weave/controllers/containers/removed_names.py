@@ -17,8 +17,8 @@ class DnsNameTombstones:
     """The gossip keys of the most recently removed names."""
 
     def __init__(self, control_socket: Path) -> None:
-        self._copies = ChecksummedFileStore(control_socket, "removed-names")
-        self.keys = [bytes.fromhex(word) for value in self._copies.read() for word in value.decode().split()]
+        self._tmpfs_copies = ChecksummedFileStore(control_socket, "removed-names")
+        self.keys = [bytes.fromhex(word) for value in self._tmpfs_copies.read() for word in value.decode().split()]
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Record that these names were removed."""
@@ -31,11 +31,11 @@ class DnsNameTombstones:
 
     def wipe(self) -> None:
         """Delete the directory of the tombstones."""
-        self._copies.wipe()
+        self._tmpfs_copies.wipe()
 
     def _write(self, keys: list[bytes]) -> None:
         self.keys = keys
         if keys:
-            self._copies.write(_FILE_KEY, " ".join(key.hex() for key in keys).encode())
+            self._tmpfs_copies.write(_FILE_KEY, " ".join(key.hex() for key in keys).encode())
         else:
-            self._copies.delete(_FILE_KEY)
+            self._tmpfs_copies.delete(_FILE_KEY)

@@ -37,7 +37,7 @@ class AdoptedFdbEntries:
             **{peer: tuple(endpoints) for peer, endpoints in sleeve.items()},
         }
         self._expires_at = dict.fromkeys(self._entries, now + EXPIRY_S)
-        self._known: set[Destination] = set()
+        self._known_destinations: set[Destination] = set()
 
     def __bool__(self) -> bool:
         """Return whether any forwarding entries of the previous router process remain."""
@@ -47,8 +47,8 @@ class AdoptedFdbEntries:
         """Drop the expired FDB entries of the previous router process."""
         for link in links:
             for destination in (link.address, link.vtep, link.peer):
-                if destination is not None and destination in self._entries and destination not in self._known:
-                    self._known.add(destination)
+                if destination is not None and destination in self._entries and destination not in self._known_destinations:
+                    self._known_destinations.add(destination)
                     self._expires_at[destination] = min(self._expires_at[destination], now + ANNOUNCE_S)
         for destination in [destination for destination in self._entries if self._expires_at[destination] <= now]:
             del self._entries[destination]

@@ -69,7 +69,7 @@ class DirectRoutingController:
         self.links = links
         self._subnets = subnets
         self._ranges = ranges
-        self._refused: dict[PeerName, str] = {}
+        self._ineligibility_reasons: dict[PeerName, str] = {}
 
     @property
     def component(self) -> Component:
@@ -92,7 +92,7 @@ class DirectRoutingController:
             for link in links
             if link.peer in views
         }
-        self._refused = {name: outcome for name, outcome in candidates.items() if isinstance(outcome, str)}
+        self._ineligibility_reasons = {name: outcome for name, outcome in candidates.items() if isinstance(outcome, str)}
         # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
         known = [endpoint for endpoint in endpoints if endpoint.peer in views]
         self.links.want(
@@ -101,7 +101,7 @@ class DirectRoutingController:
 
     def annotate_direct_routing(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Return the links for the status report, each with the state of its direct (unencapsulated) path."""
-        states = {**self._refused, **self.links.inactive_reasons()}
+        states = {**self._ineligibility_reasons, **self.links.inactive_reasons()}
         return [annotate_direct_routing(link, states.get(link.peer)) for link in links]
 
 

@@ -120,20 +120,20 @@ class LinkManager:
         self._datapath = datapath
         self._sleeve = sleeve
         self._capabilities = capabilities
-        self._secure = secure
+        self._secure_links = secure
         self._multicast = multicast
         self._prober = prober
         self.direct = direct
         """Chooses the hosts that get packets without VXLAN; None if direct links are off."""
-        self._degraded: dict[PeerName, IPAddress] = {}
+        self._vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
         """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
         self._paths_to_probe: dict[PeerName, VxlanWay] = {}
         """The paths on which plain VXLAN must be probed."""
-        self._programming_s = 0.0
+        self._programming_duration_s = 0.0
         """Duration of the last pass that programmed the kernel."""
-        self._standby = StandbyRelaySessions()
+        self._standby_relays = StandbyRelaySessions()
         self.mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
-        self._sleeve_capable: set[PeerName] = set()
+        self._sleeve_capable_peers: set[PeerName] = set()
         """Peers to which the sleeve can be used."""
         self._tunnel_support: dict[PeerName, TunnelSupport] = {}
         """The encrypted tunnels that the peers' kernels support."""
@@ -157,15 +157,15 @@ class LinkManager:
             resync_s=DRIFT_RESYNC_S,
         )
         self._has_drifted = False
-        self._adopted = AdoptedFdbEntries({}, now=0.0)
+        self._adopted_fdb_entries = AdoptedFdbEntries({}, now=0.0)
         self._needed_sleeve = True
         """Whether the last pass needed the sleeve. The previous router process may have needed it."""
         self._sleeve_expiry = inf
         self._underlay: tuple[IPAddress, ...] = ()
         self._observed_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
-        self._proofs = VerifiedAddressStore(settings.socket)
-        self._connected: dict[PeerName, str] = {}
+        self._verified_addresses = VerifiedAddressStore(settings.socket)
+        self._connected_peer_addresses: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
 
     def reported_links(self) -> Sequence[LinkDecision]:
@@ -223,7 +223,7 @@ class LinkManager:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Program the kernel after each change of peers, links or remote endpoints, until cancelled."""
         await self._adopt_fdb_entries()
-        self._proofs.recover(self._settings.trusted_subnets)
+        self._verified_addresses.recover(self._settings.trusted_subnets)
         self._decide_links()
         task_status.started()
         await self._reconciler.run()
@@ -231,22 +231,22 @@ class LinkManager:
     def set_psks(self, psks: Sequence[bytes]) -> None:
         """After a password change, pass the pre-shared keys to the user-space tunnel (sleeve) and kernel tunnels."""
         self._sleeve.set_psks(map(sleeve_psk, psks))
-        if self._secure is not None:
-            self._secure.set_psks(psks)
+        if self._secure_links is not None:
+            self._secure_links.set_psks(psks)
 
     async def remove_unknown_peers(self) -> None:
         """Remove all links to peers that the mesh does not know, even links made by the previous router process."""
         self._sleeve_peers = {}  # `_decide_links` records the known peers again
         self._decide_links()
-        self._adopted.drop_entries_without_link(self.links)
-        if self._secure is not None:
-            await self._secure.remove_leftover_tunnels()
+        self._adopted_fdb_entries.drop_entries_without_link(self.links)
+        if self._secure_links is not None:
+            await self._secure_links.remove_leftover_tunnels()
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
     async def remove_links_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
         """Remove the previous router process's links to hosts whose IPs are outside the local cluster's `ranges`."""
-        self._adopted.drop_outside_ranges(ranges)
+        self._adopted_fdb_entries.drop_outside_ranges(ranges)
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
@@ -254,10 +254,10 @@ class LinkManager:
         """Return the time of the next timer-driven reconciliation of the kernel state."""
         return min(
             self._sleeve_expiry,
-            self._adopted.deadline(),
+            self._adopted_fdb_entries.deadline(),
             self.mtu.deadline(),
             self._multicast.groups.deadline(),
-            self._standby.deadline(),
+            self._standby_relays.deadline(),
         )
 
     async def _watch_drift(self) -> None:
@@ -270,7 +270,7 @@ class LinkManager:
         self._has_drifted = False
         if self.direct is not None:
             self.direct.links.check()
-        if (self._underlay, self._connected) != (self._underlay_addresses(), self._connected_peers()):
+        if (self._underlay, self._connected_peer_addresses) != (self._underlay_addresses(), self._connected_peers()):
             self._reconciler.trigger()
 
     async def _adopt_fdb_entries(self) -> None:
@@ -283,7 +283,7 @@ class LinkManager:
             name = PeerName(previous.macs.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
                 behind[name].append(endpoint)
-        self._adopted = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind)
+        self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind)
 
     async def _program_datapath(self) -> None:
         started = trio.current_time()
@@ -291,12 +291,12 @@ class LinkManager:
         self._prune_adopted_entries()
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
-        remotes = self._adopted.remote_vteps(named)
+        remotes = self._adopted_fdb_entries.remote_vteps(named)
         endpoints = self._add_joined_cluster_endpoints(self.endpoints())
-        if self._adopted:
-            endpoints = (*endpoints, *self._adopted.endpoints(named, self._is_mac_or_ip_announced))
+        if self._adopted_fdb_entries:
+            endpoints = (*endpoints, *self._adopted_fdb_entries.endpoints(named, self._is_mac_or_ip_announced))
         try:
-            accepted = await self._update_vxlan_source_filter(remotes) | frozenset(self._degraded.values())
+            accepted = await self._update_vxlan_source_filter(remotes) | frozenset(self._vxlan_unreachable_peers.values())
             await self._update_mtu()
             await self._datapath.set_receivers(
                 self._multicast.receivers_by_group(
@@ -314,7 +314,7 @@ class LinkManager:
             self.failure = str(exc)
             raise
         self.failure = None
-        self._programming_s = trio.current_time() - started
+        self._programming_duration_s = trio.current_time() - started
         self._reconciler.trigger_at(self._deadline())
         if self._datapath.device_error is not None:
             raise EnvironmentFailure(self._datapath.device_error)
@@ -345,17 +345,17 @@ class LinkManager:
                 extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.mtu.weakest),
             )
             await self._datapath.set_mtu(mtu)
-            if self._secure is not None:
-                self._secure.set_segment_mtu(mtu)
+            if self._secure_links is not None:
+                self._secure_links.set_segment_mtu(mtu)
 
     async def _update_vxlan_source_filter(self, remotes: Sequence[Remote]) -> frozenset[IPAddress]:
         """Update the nftables filter for tunnel traffic; return the source IPs accepted for encrypted VXLAN."""
-        if self._secure is None:
+        if self._secure_links is None:
             return frozenset()
-        tunnels = {link.vtep for link in self.links if link.mode != MODE_VXLAN} | self._secure.adopted_vteps()
+        tunnels = {link.vtep for link in self.links if link.mode != MODE_VXLAN} | self._secure_links.adopted_vteps()
         plain = [remote.vtep for remote in remotes if remote.vtep is not None and remote.vtep not in tunnels]
-        await self._secure.reconcile([*plain, *self._degraded.values()])
-        return self._secure.accepted_vxlan_sources()
+        await self._secure_links.reconcile([*plain, *self._vxlan_unreachable_peers.values()])
+        return self._secure_links.accepted_vxlan_sources()
 
     def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
@@ -401,8 +401,8 @@ class LinkManager:
         lost = peers_needing_relay(by_sleeve, self._sleeve.statuses)
         able = {
             peer
-            for peer in self._sleeve_capable
-            if self._mesh.is_reachable(peer) and peer not in lost and peer not in self._degraded
+            for peer in self._sleeve_capable_peers
+            if self._mesh.is_reachable(peer) and peer not in lost and peer not in self._vxlan_unreachable_peers
         }
         # If all peers use the sleeve, sessions with all possible relays exist already.
         needing_relay = lost if able <= by_sleeve else by_sleeve
@@ -412,40 +412,40 @@ class LinkManager:
             for peer in self._mesh.peers()
             if peer.name in needing_relay
         }
-        for helper in self._standby.choose_relays(cut_off, able, now):
+        for helper in self._standby_relays.choose_relays(cut_off, able, now):
             self._mesh.send(helper, STANDBY_KIND, b"")
-        return self._standby.relays_and_clients(now)
+        return self._standby_relays.relays_and_clients(now)
 
     def accept_standby_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
-        self._standby.record_session_request(client, trio.current_time())
+        self._standby_relays.record_session_request(client, trio.current_time())
         self._reconciler.trigger()
 
     def _prune_adopted_entries(self) -> None:
         """Drop the previous router process's FDB entries that are stale or would leak unencrypted traffic."""
-        self._adopted.reconcile(self.links, trio.current_time())
-        if not self._adopted:
-            self._proofs.drop_pre_restart_entries()
-        if self._secure is None:
-            self._adopted.remove_destinations(
-                vtep for vtep in self._adopted.vteps() if is_in_subnets(vtep, (INNER_NETWORK,))
+        self._adopted_fdb_entries.reconcile(self.links, trio.current_time())
+        if not self._adopted_fdb_entries:
+            self._verified_addresses.drop_pre_restart_entries()
+        if self._secure_links is None:
+            self._adopted_fdb_entries.remove_destinations(
+                vtep for vtep in self._adopted_fdb_entries.vteps() if is_in_subnets(vtep, (INNER_NETWORK,))
             )
         for link in self.links:
-            self._adopted.remove_destinations({link.address, inner_address(link.peer)} - {link.vtep})
-        self._adopted.remove_destinations(link.peer for link in self.links if link.mode != MODE_SLEEVE)
+            self._adopted_fdb_entries.remove_destinations({link.address, inner_address(link.peer)} - {link.vtep})
+        self._adopted_fdb_entries.remove_destinations(link.peer for link in self.links if link.mode != MODE_SLEEVE)
         if self._settings.passwords:
             trusted = self._settings.trusted_subnets
-            sealed = frozenset() if self._secure is None else self._secure.adopted_vteps()
-            self._adopted.remove_destinations(
-                vtep for vtep in self._adopted.vteps() if vtep not in sealed and not is_in_subnets(vtep, trusted)
+            sealed = frozenset() if self._secure_links is None else self._secure_links.adopted_vteps()
+            self._adopted_fdb_entries.remove_destinations(
+                vtep for vtep in self._adopted_fdb_entries.vteps() if vtep not in sealed and not is_in_subnets(vtep, trusted)
             )
 
     def _decide_links(self) -> None:
         self._underlay = self._underlay_addresses()
-        self._connected = self._connected_peers()
+        self._connected_peer_addresses = self._connected_peers()
         self._advertise_addresses()
         if self._settings.trusted_subnets:
-            self._proofs.update(self._mesh.topology(), self._settings.trusted_subnets)
+            self._verified_addresses.update(self._mesh.topology(), self._settings.trusted_subnets)
         peers = self._collect_peer_underlays()
         links = self._upgrade_to_tunnels(
             peers,
@@ -516,13 +516,13 @@ class LinkManager:
         self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]
     ) -> list[LinkDecision]:
         """Select a fallback mode for links whose plain VXLAN probes fail, and record which paths to probe."""
-        self._sleeve_capable = {
+        self._sleeve_capable_peers = {
             peer.name for peer in peers if peer.supports_sleeve and self._capabilities.supports_sleeve
         }
         provers = {peer.name for peer in peers if peer.answers_vxlan_probes}
         rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
-        slow_s = max(self._programming_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
+        slow_s = max(self._programming_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
         to_prove = {
             link.peer: VxlanWay(
                 link.address,
@@ -531,22 +531,22 @@ class LinkManager:
                 max(slow_s, rtts.get(link.peer) or 0.0),
             )
             for link in links
-            if link.mode == MODE_VXLAN and link.address is not None and link.peer in self._sleeve_capable & provers
+            if link.mode == MODE_VXLAN and link.address is not None and link.peer in self._sleeve_capable_peers & provers
         }
         self._paths_to_probe = to_prove
         broken = self._prober.broken()
-        self._degraded = {peer: way.address for peer, way in to_prove.items() if peer in broken}
+        self._vxlan_unreachable_peers = {peer: way.address for peer, way in to_prove.items() if peer in broken}
         translated = {peer.name for peer in peers if is_behind_nat(peer, self._underlay)}
         return [
             degrade_to_sleeve(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
-            if link.peer in self._degraded
+            if link.peer in self._vxlan_unreachable_peers
             else link
             for link in links
         ]
 
     def _upgrade_to_tunnels(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Request encrypted kernel tunnels for eligible peers, and switch each link to its tunnel once that is up."""
-        if self._secure is None:
+        if self._secure_links is None:
             return list(links)
         desired = [
             (peer, link)
@@ -556,8 +556,8 @@ class LinkManager:
             )
         ]
         remote_peers = (self._tunnel_peer_config(peer, link) for peer, link in desired)
-        self._secure.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
-        tunnels = self._secure.links()
+        self._secure_links.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
+        tunnels = self._secure_links.links()
         return [upgrade_to_tunnel(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
     def _tunnel_peer_config(self, peer: PeerUnderlay, link: LinkDecision) -> "TunnelPeer | None":
@@ -565,7 +565,7 @@ class LinkManager:
         from weave.net import TunnelPeer
 
         identity = self._mesh.identity_of(peer.name)
-        way = None if link.address is None or self._secure is None else self._secure.address_pair(link.address)
+        way = None if link.address is None or self._secure_links is None else self._secure_links.address_pair(link.address)
         if identity is None or way is None:
             return None
         return TunnelPeer(
@@ -610,7 +610,7 @@ class LinkManager:
                     answers_vxlan_probes=peer.features.get(PROVES) is True,
                     trusts_local_host=trusts if isinstance(trusts, bool) else None,
                     trusted_subnets=_parse_skipping_invalid(peer.trusted_subnets, ip_network),
-                    verified_address=self._proofs.addresses.get(peer.name),
+                    verified_address=self._verified_addresses.addresses.get(peer.name),
                     observed_address=_observed_address(reported.get(OBSERVED_ADDRESS)),
                 )
             )

@@ -64,7 +64,7 @@ class GroupMembershipTable:
 
     def __init__(self) -> None:
         self.local = MulticastMembership(frozenset(), everything=False)
-        self._members: dict[PeerName, set[bytes]] = {}
+        self._groups_by_peer: dict[PeerName, set[bytes]] = {}
         self._reporting_since: dict[PeerName, float] = {}
         self._known_since: dict[Mac, float] = {}
         self._deadline = inf
@@ -76,31 +76,31 @@ class GroupMembershipTable:
     def set_membership(self, owner: PeerName, key: bytes, *, is_member: bool) -> bool:
         """Record a peer's multicast membership entry; return whether the entry is valid."""
         if not is_member:
-            self._members.get(owner, set()).discard(key)
+            self._groups_by_peer.get(owner, set()).discard(key)
             return True
         try:
             validate_group_key(key)
         except WireError:
             return False
-        self._members.setdefault(owner, set()).add(key)
+        self._groups_by_peer.setdefault(owner, set()).add(key)
         return True
 
     def set_multicast_aware_peers(self, peers: Collection[PeerName], now: float) -> None:
         """Set the reachable peers that report multicast membership. All other peers receive every multicast group."""
         self._reporting_since = {peer: self._reporting_since.get(peer, now) for peer in peers}
-        self._members = {peer: keys for peer, keys in self._members.items() if keys}
+        self._groups_by_peer = {peer: keys for peer, keys in self._groups_by_peer.items() if keys}
 
     def receivers_by_group(self, remotes: Collection[PeerName], now: float) -> Receivers:
         """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
         reporting = {peer for peer in peers if self._reporting_since.get(peer, now) + SETTLE_S <= now}
-        unfiltered = {peer for peer in peers if peer not in reporting or ALL_GROUPS in self._members.get(peer, ())}
-        claimed = {Mac(key) for keys in self._members.values() for key in keys if key != ALL_GROUPS}
+        unfiltered = {peer for peer in peers if peer not in reporting or ALL_GROUPS in self._groups_by_peer.get(peer, ())}
+        claimed = {Mac(key) for keys in self._groups_by_peer.values() for key in keys if key != ALL_GROUPS}
         self._known_since = {mac: self._known_since.get(mac, now) for mac in sorted(claimed | self.local.macs)}
         waits = [since + SETTLE_S for since in (*self._known_since.values(), *self._reporting_since.values())]
         self._deadline = min((until for until in waits if until > now), default=inf)
         by_mac = {
-            mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._members.get(peer, ())})
+            mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._groups_by_peer.get(peer, ())})
             for mac, since in self._known_since.items()
             if since + SETTLE_S <= now
         }
@@ -121,7 +121,7 @@ class MulticastController:
         self._own_name = own_name
         self._mesh = mesh
         self._datapath = datapath
-        self._published: set[bytes] = set()
+        self._published_groups: set[bytes] = set()
         self._reconciler = Reconciler(
             "multicast",
             self._publish_changes,
@@ -180,9 +180,9 @@ class MulticastController:
             return
         self.groups.set_local_groups(membership)
         desired = {ALL_GROUPS} if membership.everything else {bytes(mac) for mac in membership.macs}
-        for key in sorted(desired - self._published):
+        for key in sorted(desired - self._published_groups):
             self._mesh.publish(CHANNEL, key, _VALUE)
-        for key in sorted(self._published - desired):
+        for key in sorted(self._published_groups - desired):
             self._mesh.publish(CHANNEL, key, None)
-        self._published = desired
+        self._published_groups = desired
         self.on_changed()

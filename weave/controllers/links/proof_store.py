@@ -22,35 +22,35 @@ class VerifiedAddressStore:
 
     def __init__(self, control_socket: Path) -> None:
         self.addresses: Mapping[PeerName, IPAddress] = {}
-        self._copies = ChecksummedFileStore(control_socket, DIRECTORY)
-        self._inherited: dict[PeerName, IPAddress] = {}
+        self._tmpfs_copies = ChecksummedFileStore(control_socket, DIRECTORY)
+        self._pre_restart_addresses: dict[PeerName, IPAddress] = {}
         """The previous router process's proofs of the peers that gossip has not delivered yet."""
-        self._stored: dict[PeerName, IPAddress] = {}
+        self._stored_addresses: dict[PeerName, IPAddress] = {}
 
     def recover(self, trusted_subnets: Sequence[IPNetwork]) -> None:
         """Load the proofs of the previous router process; delete them if `--trusted-subnets` is no longer set."""
         if not trusted_subnets:
-            self._copies.wipe()
+            self._tmpfs_copies.wipe()
             return
-        rows = (line.split() for copy in self._copies.read() for line in copy.decode().splitlines())
-        self._stored = {PeerName(peer): parse_address(address) for peer, address in rows}
-        self._inherited = dict(self._stored)
+        rows = (line.split() for copy in self._tmpfs_copies.read() for line in copy.decode().splitlines())
+        self._stored_addresses = {PeerName(peer): parse_address(address) for peer, address in rows}
+        self._pre_restart_addresses = dict(self._stored_addresses)
 
     def update(self, views: Sequence[PeerView], trusted_subnets: Sequence[IPNetwork]) -> None:
         """Derive the proofs from the topology and the earlier proofs, and store them if they have changed."""
-        self.addresses = verified_peer_addresses(views, trusted_subnets, {**self._inherited, **self.addresses})
+        self.addresses = verified_peer_addresses(views, trusted_subnets, {**self._pre_restart_addresses, **self.addresses})
         for view in views:
             if view.addresses:
-                self._inherited.pop(view.name, None)
-        proofs = {**self._inherited, **self.addresses}
-        if proofs == self._stored:
+                self._pre_restart_addresses.pop(view.name, None)
+        proofs = {**self._pre_restart_addresses, **self.addresses}
+        if proofs == self._stored_addresses:
             return
-        self._stored = proofs
+        self._stored_addresses = proofs
         if proofs:
-            self._copies.write(KEY, "".join(f"{peer} {address}\n" for peer, address in proofs.items()).encode())
+            self._tmpfs_copies.write(KEY, "".join(f"{peer} {address}\n" for peer, address in proofs.items()).encode())
         else:
-            self._copies.delete(KEY)
+            self._tmpfs_copies.delete(KEY)
 
     def drop_pre_restart_entries(self) -> None:
         """Drop the inherited proofs, when the previous router process's FDB entries are gone."""
-        self._inherited.clear()
+        self._pre_restart_addresses.clear()

@@ -25,14 +25,14 @@ class StandbyRelaySessions:
     """Tracks the sleeve sessions that stay open in case a relay is needed: requested by this host, or by its peers."""
 
     def __init__(self) -> None:
-        self._clients: dict[PeerName, float] = {}
+        self._client_deadlines: dict[PeerName, float] = {}
         self._relays: frozenset[PeerName] = frozenset()
-        self._requested: frozenset[PeerName] = frozenset()
-        self._repeat_at = inf
+        self._requested_relays: frozenset[PeerName] = frozenset()
+        self._repeat_request_at = inf
 
     def record_session_request(self, client: PeerName, now: float) -> None:
         """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
-        self._clients[client] = now + REQUEST_TTL_S
+        self._client_deadlines[client] = now + REQUEST_TTL_S
 
     def choose_relays(
         self, unreachable: Mapping[PeerName, frozenset[PeerName]], candidates: Collection[PeerName], now: float
@@ -46,23 +46,23 @@ class StandbyRelaySessions:
             helper for between in unreachable.values() for helper in _best_relays(candidates, between)
         )
         if not self._relays:
-            self._repeat_at = inf
+            self._repeat_request_at = inf
             return []
-        if not now < self._repeat_at < inf:
-            self._repeat_at = now + REFRESH_S
-            self._requested = frozenset()
-        fresh = self._relays - self._requested
-        self._requested |= fresh
+        if not now < self._repeat_request_at < inf:
+            self._repeat_request_at = now + REFRESH_S
+            self._requested_relays = frozenset()
+        fresh = self._relays - self._requested_relays
+        self._requested_relays |= fresh
         return sorted(fresh)
 
     def relays_and_clients(self, now: float) -> frozenset[PeerName]:
         """Return the relays that this host has chosen, and the peers that have asked this host to be their relay."""
-        self._clients = {client: until for client, until in self._clients.items() if until > now}
-        return self._relays | self._clients.keys()
+        self._client_deadlines = {client: until for client, until in self._client_deadlines.items() if until > now}
+        return self._relays | self._client_deadlines.keys()
 
     def deadline(self) -> float:
         """Return the time at which the next request for a standby relay session expires or must be repeated."""
-        return min(self._repeat_at, *self._clients.values(), inf)
+        return min(self._repeat_request_at, *self._client_deadlines.values(), inf)
 
 
 def peers_needing_relay(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:

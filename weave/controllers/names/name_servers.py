@@ -113,8 +113,8 @@ class DnsServerController:
         self._restarting_peers: set[PeerName] = set()
         self._bridge_addresses: tuple[IPAddress, ...] = ()
         """Addresses of the bridge, without the shared ones."""
-        self._synced = synced
-        self._stale = trio.Event()
+        self._initial_sync = synced
+        self._listen_addresses_changed = trio.Event()
 
     @property
     def component(self) -> Component:
@@ -135,7 +135,7 @@ class DnsServerController:
 
     def endpoints_changed(self) -> None:
         """Schedule a new selection of the remote DNS servers to which queries for `--dns-address` are forwarded."""
-        self._stale.set()
+        self._listen_addresses_changed.set()
 
     def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
@@ -144,7 +144,7 @@ class DnsServerController:
         self._record_store.reachable(
             peers, recent if self._dns_addresses.addresses else recent & self._restarting_peers
         )
-        self._stale.set()
+        self._listen_addresses_changed.set()
 
     def announce_restart(self) -> None:
         """Make other hosts resolve the names of this host for `RESTART_S` after its router has stopped."""
@@ -164,9 +164,9 @@ class DnsServerController:
 
     async def _serve_dns_addresses_after_sync(self) -> None:
         """Wait for the other peers' DNS records, then serve DNS on the `--dns-address` IPs, which all hosts share."""
-        await self._synced.wait()
+        await self._initial_sync.wait()
         while True:
-            self._stale = trio.Event()
+            self._listen_addresses_changed = trio.Event()
             try:
                 await self._dns_addresses.reconcile(self._remote_dns_servers())
                 self._update_listen_addresses()
@@ -175,11 +175,11 @@ class DnsServerController:
             with trio.move_on_after(
                 RETURNED_S if self._recent_peers.reconnected_peers(trio.current_time()) else RESYNC_S
             ):
-                await self._stale.wait()
+                await self._listen_addresses_changed.wait()
             await trio.sleep(DEBOUNCE_S)
 
     def _update_listen_addresses(self) -> None:
-        shared = self._dns_addresses.addresses if self._synced.is_set() else ()
+        shared = self._dns_addresses.addresses if self._initial_sync.is_set() else ()
         self._port_rewriter.set_addresses((*self._bridge_addresses, *shared))
         self.server.listen(self._bridge_addresses, shared=shared)
 

@@ -30,8 +30,8 @@ class KubernetesDnsController:
         self._store = store
         self._record_store = record_store
         self._zone = zone
-        self._stored: dict[str, bytes] = {}
-        self._missing: set[str] | None = None
+        self._stored_services: dict[str, bytes] = {}
+        self._unlisted_services: set[str] | None = None
         """During a complete update: the stored services that the update has not listed yet. Otherwise None."""
 
     @property
@@ -60,16 +60,16 @@ class KubernetesDnsController:
         except InvalidServiceJson as exc:
             raise LocalError(str(exc)) from exc
         if message.begins_resync:
-            self._missing = set(self._stored)
+            self._unlisted_services = set(self._stored_services)
         for key, reason in message.rejected.items():
             log.warning("cannot serve the DNS names of a service", extra=fields(service=key, reason=reason))
-        gone = {key for key in (*message.deleted, *message.rejected) if key in self._stored}
-        if self._missing is not None:
-            self._missing -= message.changed.keys()
+        gone = {key for key in (*message.deleted, *message.rejected) if key in self._stored_services}
+        if self._unlisted_services is not None:
+            self._unlisted_services -= message.changed.keys()
             if message.ends_resync:
-                gone |= self._missing & self._stored.keys()
-                self._missing = None
-        changed = {key: value for key, value in message.changed.items() if self._stored.get(key) != value[1]}
+                gone |= self._unlisted_services & self._stored_services.keys()
+                self._unlisted_services = None
+        changed = {key: value for key, value in message.changed.items() if self._stored_services.get(key) != value[1]}
         rows: list[Change] = [Put(TABLE, key.encode(), document) for key, (_, document) in sorted(changed.items())]
         rows += [Delete(TABLE, key.encode()) for key in sorted(gone)]
         if not rows:
@@ -85,9 +85,9 @@ class KubernetesDnsController:
         assert self._zone is not None
         self._zone.put(key, service)
         if service is None:
-            self._stored.pop(key, None)
+            self._stored_services.pop(key, None)
         else:
-            self._stored[key] = document
+            self._stored_services[key] = document
 
     def _notify_record_store(self) -> None:
         if self._record_store is not None:

@@ -42,7 +42,7 @@ class Networks:
         self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnets)
         self.dns_views = DnsViews(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
-        self._unhealthy: dict[str, frozenset[str]] = {}
+        self._unhealthy_containers: dict[str, frozenset[str]] = {}
         """The ids of the containers that fail their health check, by runtime."""
         if name_registrar.is_enabled:
             name_registrar.record_store.find_network.subscribe(registry.network_of)
@@ -67,7 +67,7 @@ class Networks:
 
     def set_unhealthy_containers(self, runtime: str, containers: frozenset[str]) -> None:
         """Make DNS on all hosts omit these containers of a runtime, while a healthy container has the same name."""
-        self._unhealthy[runtime] = containers
+        self._unhealthy_containers[runtime] = containers
         self._publish_unhealthy_ips()
 
     def _handle_containers_changed(self) -> None:
@@ -75,7 +75,7 @@ class Networks:
         self._publish_unhealthy_ips()
 
     def _publish_unhealthy_ips(self) -> None:
-        containers = frozenset[str]().union(*self._unhealthy.values())
+        containers = frozenset[str]().union(*self._unhealthy_containers.values())
         endpoints = self._endpoint_publisher.local_endpoints() if containers else ()
         self.registry.publish_unhealthy_ips(
             [address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses]

@@ -60,8 +60,8 @@ class DnsViews:
         self._name_registrar = name_registrar
         self._registry = registry
         self._endpoint_publisher = endpoint_publisher
-        self._standby = standby
-        self._synced = synced
+        self._dns_standby = standby
+        self._initial_sync = synced
         self._is_restarting = False
         self._namespaces: dict[tuple[int, int], _InterceptedNamespace] = {}
         self._nursery: trio.Nursery | None = None
@@ -92,7 +92,7 @@ class DnsViews:
                 ]
                 try:
                     if clients:
-                        await self._standby.start(clients, take_snapshot(self._name_registrar.record_store))
+                        await self._dns_standby.start(clients, take_snapshot(self._name_registrar.record_store))
                 except WeaveError as exc:
                     log.warning("containers may not resolve weave's names during the restart", extra=fields(reason=exc))
 
@@ -161,7 +161,7 @@ class DnsViews:
                 descriptor, name_server, trio.CancelScope(), {mac}
             )
             try:
-                if self._synced.is_set() or not self._standby.is_serving(descriptor):
+                if self._initial_sync.is_set() or not self._dns_standby.is_serving(descriptor):
                     queue = await self._open_queue(namespace)
                     task_status.started()
                     await self._answer_queries(namespace, queue)
@@ -175,15 +175,15 @@ class DnsViews:
             os.close(descriptor)
 
     async def _open_queue(self, namespace: _InterceptedNamespace) -> socket.socket:
-        is_handover = self._standby.is_serving(namespace.netns_fd)
+        is_handover = self._dns_standby.is_serving(namespace.netns_fd)
         queue = await open_queue(namespace.netns_fd, namespace.name_server, is_handover=is_handover)
         namespace.is_answered_by_router = True
-        self._standby.release(namespace.netns_fd)
+        self._dns_standby.release(namespace.netns_fd)
         return queue
 
     async def _take_over_after_sync(self, namespace: _InterceptedNamespace) -> None:
         """Leave a container's queries to the standby until this router has the names of the other hosts."""
-        await self._synced.wait()
+        await self._initial_sync.wait()
         try:
             async with self._start_lock:
                 if self._is_restarting:

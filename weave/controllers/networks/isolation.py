@@ -68,8 +68,8 @@ class NetworkIsolation:
         )
         self._subnets: frozenset[IPNetwork] = frozenset()
         """The isolated subnets as of the latest reconciliation."""
-        self._closed_ranges: tuple[IPNetwork, ...] = ()
-        self._uplinks: frozenset[str] | None = None
+        self._lan_blocked_ranges: tuple[IPNetwork, ...] = ()
+        self._uplink_bridges: frozenset[str] | None = None
         self._resync_at = 0.0
         networks.on_changed.subscribe(self.trigger)
         exposure.on_addresses.subscribe(lambda _addresses: self.trigger())
@@ -93,7 +93,7 @@ class NetworkIsolation:
         if (
             self._table.loaded_table(ROUTED_ISOLATION) is None
             or not self._networks.isolated_subnets() <= self._subnets
-            or self._ranges_blocked_from_lan() != self._closed_ranges
+            or self._ranges_blocked_from_lan() != self._lan_blocked_ranges
         ):
             await self._table.apply()
 
@@ -116,17 +116,17 @@ class NetworkIsolation:
 
     def _build_tables(self) -> list[Table]:
         now = trio.current_time()
-        if now >= self._resync_at or self._uplinks is None:
-            self._uplinks = _list_uplink_bridges() if _has_docker() else None
+        if now >= self._resync_at or self._uplink_bridges is None:
+            self._uplink_bridges = _list_uplink_bridges() if _has_docker() else None
             self._resync_at = ceil(now + RESYNC_S)
         self._table.reconciler.trigger_at(self._resync_at)
         self._subnets = self._networks.isolated_subnets()
-        self._closed_ranges = self._ranges_blocked_from_lan()
+        self._lan_blocked_ranges = self._ranges_blocked_from_lan()
         return isolation_tables(
             self._subnets,
             self._list_bridge_ports(),
             HostIsolationConfig(
-                self._bridge, self._mac, self._exposure.exposed_subnets, self._uplinks, self._closed_ranges
+                self._bridge, self._mac, self._exposure.exposed_subnets, self._uplink_bridges, self._lan_blocked_ranges
             ),
         )
 

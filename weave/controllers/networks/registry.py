@@ -85,7 +85,7 @@ class NetworkRegistry:
         self._gossip = GossipTable(mesh, local_peer, CODEC, self._entries_by_peer, lambda _keys: self._handle_change())
         self._logged_conflicts: frozenset[str] = frozenset()
         """The conflicts that have already been logged."""
-        self._unstored: set[str] = set()
+        self._unpersisted_networks: set[str] = set()
         self._unhealthy_ips: frozenset[IPAddress] = frozenset()
 
     @property
@@ -149,23 +149,23 @@ class NetworkRegistry:
     async def put(self, network_id: str, network: NetworkEntry) -> None:
         """Store and publish a network of this host, if it is new or has changed."""
         is_published = self._local_entries.get(network_id) == self._gossip.validate(network_id, network)
-        if is_published and network_id not in self._unstored:
+        if is_published and network_id not in self._unpersisted_networks:
             return
         await self._store.commit([Put(TABLE, network_id.encode(), encode_network(network))])
-        self._unstored.discard(network_id)
+        self._unpersisted_networks.discard(network_id)
         self._gossip.publish(network_id, network)
 
     def publish_without_persisting(self, network_id: str, network: NetworkEntry) -> None:
         """Publish a network of this host without waiting for the disk. The next `put` stores the network."""
         self._gossip.publish(network_id, self._gossip.validate(network_id, network))
-        self._unstored.add(network_id)
+        self._unpersisted_networks.add(network_id)
 
     async def remove(self, network_id: str) -> None:
         """Remove a network of this host, if it exists."""
         if network_id not in self._local_entries:
             return
         await self._store.commit([Delete(TABLE, network_id.encode())])
-        self._unstored.discard(network_id)
+        self._unpersisted_networks.discard(network_id)
         self._gossip.publish(network_id, None)
 
     def conflict_warnings(self) -> frozenset[str]:

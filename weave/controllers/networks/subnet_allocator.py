@@ -37,7 +37,7 @@ class SubnetAllocator:
         self._registry = registry
         self._address_manager = address_manager
         self._used_addresses = used_addresses
-        self._reserved: dict[str, tuple[IPNetwork, ...]] = {}
+        self._reserved_subnets: dict[str, tuple[IPNetwork, ...]] = {}
         """The dedicated subnets of the networks that are being created, by gossiped name."""
 
     def is_in_range(self, subnet: IPNetwork) -> bool:
@@ -152,15 +152,15 @@ class SubnetAllocator:
     def reserve_subnets(self, spec: NetworkSpec, subnets: Sequence[IPNetwork]) -> Iterator[None]:
         """Keep other networks of this host from getting these subnets, until the registry has them."""
         name = self._registry.cluster_wide_network_name(spec.name, spec.options)
-        self._reserved[name] = self.filter_dedicated_subnets(subnets)
+        self._reserved_subnets[name] = self.filter_dedicated_subnets(subnets)
         try:
             yield
         finally:
-            self._reserved.pop(name, None)  # Docker may have two networks of one name
+            self._reserved_subnets.pop(name, None)  # Docker may have two networks of one name
 
     def find_reserving_network(self, subnets: Sequence[IPNetwork]) -> str:
         """Return the gossiped name of the network for which these subnets are reserved; empty if there is none."""
-        return next((name for name, reserved in self._reserved.items() if set(reserved) == set(subnets)), "")
+        return next((name for name, reserved in self._reserved_subnets.items() if set(reserved) == set(subnets)), "")
 
     def reachable_space(self, range_: IPNetwork) -> list[tuple[int, int]]:
         """Return the parts of an IPAM range that reachable hosts own; empty until the ring is initialised."""
@@ -183,12 +183,12 @@ class SubnetAllocator:
 
         known = [
             subnet
-            for subnet in (*self._reserved.get(name, ()), *self._registry.subnets(name))
+            for subnet in (*self._reserved_subnets.get(name, ()), *self._registry.subnets(name))
             if subnet.version == range_.version and is_usable(subnet)
         ]
         taken = {
             *self._registry.isolated_subnets(),
-            *(subnet for subnets in self._reserved.values() for subnet in subnets),
+            *(subnet for subnets in self._reserved_subnets.values() for subnet in subnets),
             *(subnet for subnet in self.default_subnets if subnet != range_),
         }
         subnet = known[0] if known else choose_subnet(name, range_, taken, self._used_addresses(), is_usable)

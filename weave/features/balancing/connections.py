@@ -101,16 +101,16 @@ class BackendTracker:
 
     def __init__(self) -> None:
         self._pools: dict[Frontend, Pool] = {}
-        self._former: dict[Frontend, frozenset[BackendAddress]] = {}
-        self._departed: set[IPAddress] = set()
-        self._removed: set[IPAddress] = set()
+        self._former_backends: dict[Frontend, frozenset[BackendAddress]] = {}
+        self._deleted_container_ips: set[IPAddress] = set()
+        self._removed_backend_ips: set[IPAddress] = set()
         self._removed_vips: set[IPAddress] = set()
         self.must_scan = True
 
     @property
     def former_backends(self) -> Mapping[Frontend, frozenset[BackendAddress]]:
         """Return the backends that were removed from their pool but may still have open connections."""
-        return self._former
+        return self._former_backends
 
     def request_conntrack_scan(self) -> None:
         """Request a conntrack scan, although no pool has changed."""
@@ -120,35 +120,35 @@ class BackendTracker:
         """Record the changed pools. If a pool has lost a backend, set `must_scan` to request a conntrack scan."""
         for frontend, new in changes.items():
             old = self._pools.pop(frontend, NO_POOL)
-            former = self._former.pop(frontend, frozenset())
-            self._departed.update(target.address for target in old.all_backends - (new or NO_POOL).all_backends)
+            former = self._former_backends.pop(frontend, frozenset())
+            self._deleted_container_ips.update(target.address for target in old.all_backends - (new or NO_POOL).all_backends)
             if new is None:
                 self._removed_vips.add(frontend.address)
                 self.must_scan = True
                 continue
             self._pools[frontend] = new
             if former := (former | old.all_backends) - new.all_backends:
-                self._former[frontend] = former
+                self._former_backends[frontend] = former
             self.must_scan |= not (
                 {*old.backends} <= {*new.backends} and old.standby_backends <= new.standby_backends | {*new.backends}
             )
 
     def prune_removed_containers(self, containers: Collection[IPAddress]) -> None:
         """Forget the former backends whose containers no longer exist."""
-        for frontend, targets in list(self._former.items()):
+        for frontend, targets in list(self._former_backends.items()):
             if gone := {target for target in targets if target.address not in containers}:
-                self._removed.update(target.address for target in gone)
+                self._removed_backend_ips.update(target.address for target in gone)
                 self.must_scan = True
-                self._former[frontend] = targets - gone
-        self._former = {frontend: targets for frontend, targets in self._former.items() if targets}
+                self._former_backends[frontend] = targets - gone
+        self._former_backends = {frontend: targets for frontend, targets in self._former_backends.items() if targets}
 
     def forget_idle_backends(self, idle: Collection[IPAddress]) -> None:
         """Forget the former backends at these addresses, because they have no open connections."""
         remaining = {
             frontend: frozenset(target for target in targets if target.address not in idle)
-            for frontend, targets in self._former.items()
+            for frontend, targets in self._former_backends.items()
         }
-        self._former = {frontend: targets for frontend, targets in remaining.items() if targets}
+        self._former_backends = {frontend: targets for frontend, targets in remaining.items() if targets}
 
     def take_snapshot(
         self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool
@@ -162,16 +162,16 @@ class BackendTracker:
                 dict(self._pools),
                 [frontend for frontend in self._pools if frontend.last_port],
                 containers(),
-                self._departed,
-                self._removed,
+                self._deleted_container_ips,
+                self._removed_backend_ips,
                 is_complete,
                 self._removed_vips,
             )
             if self._pools or self._removed_vips
             else None
         )
-        self._departed = set()
-        self._removed = set()
+        self._deleted_container_ips = set()
+        self._removed_backend_ips = set()
         self._removed_vips = set()
         self.must_scan = False
         return snapshot

@@ -32,29 +32,29 @@ class LoadBalancerTable:
 
     def __init__(self, label: str, name: TableName, *, impact: str) -> None:
         self._name = name
-        self._content = FrontendTable(name)
-        self._pending: dict[Frontend, SlotAssignment | None] = {}
+        self._frontend_table = FrontendTable(name)
+        self._pending_changes: dict[Frontend, SlotAssignment | None] = {}
         """The changes that wait for `nft` to load the table."""
         self._is_adopted = False
         self._has_update = False
         self._is_deleting = False
         """Whether the last frontend has been removed, but `nft` has not deleted the table yet."""
         self._conntrack = ConntrackCleaner(label, self._build_conntrack_filter)
-        self._managed = ManagedTable(label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack)
-        self._managed.on_applied.subscribe(self._on_applied)
-        self.reconciler = self._managed.reconciler
+        self._managed_table = ManagedTable(label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack)
+        self._managed_table.on_applied.subscribe(self._on_applied)
+        self.reconciler = self._managed_table.reconciler
 
     @property
     def frontends(self) -> Assignments:
         """Return the frontends that were last written to the kernel's table."""
-        return self._content.frontends
+        return self._frontend_table.frontends
 
     @property
     def is_applied(self) -> bool:
         """Return whether the kernel's table includes all changes that were passed to `update`."""
-        if self._pending or self._is_deleting:
+        if self._pending_changes or self._is_deleting:
             return False
-        return not self.frontends or self._managed.loaded_table(self._name) is not None
+        return not self.frontends or self._managed_table.loaded_table(self._name) is not None
 
     def vips_with_backend(self, addresses: Iterable[IPAddress]) -> frozenset[IPAddress]:
         """Return the frontend IPs that are DNATed to any of these backends; empty if the table is not loaded."""
@@ -67,34 +67,34 @@ class LoadBalancerTable:
 
     def exists(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
-        return self._managed.nft_client.table_schema(self._name) is not None
+        return self._managed_table.nft_client.table_schema(self._name) is not None
 
     def drop_untracked_during_handover(self, addresses: Iterable[IPAddress]) -> None:
         """Briefly drop the TCP segments to these addresses that have no conntrack entry, instead of balancing them."""
         own = {frontend.address for frontend in self.frontends}.intersection(addresses)
         keys = sorted((f"incoming{address.version}", address.packed) for address in own)
         if keys:
-            self._managed.update_elements(
+            self._managed_table.update_elements(
                 transaction([], [Element(NFPROTO_INET, self._name.name, *key) for key in keys])
             )
 
     def restore_after(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before this table."""
-        self._managed.add_restore_dependency(other)
+        self._managed_table.add_restore_dependency(other)
 
     def adopt_existing_table(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
         try:
-            frontends = read_table(self._managed.nft_client, self._name)
+            frontends = read_table(self._managed_table.nft_client, self._name)
         except WeaveError as exc:
             log.warning("cannot adopt an nftables table; replacing it", extra=fields(table=self._name, reason=exc))
             return
-        self._content = FrontendTable(self._name, frontends)
+        self._frontend_table = FrontendTable(self._name, frontends)
         self._is_adopted = frontends is not None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the load balancer table loaded in the kernel until cancelled."""
-        await self._managed.run(task_status)
+        await self._managed_table.run(task_status)
 
     def update(self, changes: Changes) -> None:
         """Apply changes to frontends.
@@ -104,26 +104,26 @@ class LoadBalancerTable:
         """
         if not self._has_update:
             self._has_update = True
-            changes = self._content.replacement_changes(changes)
-            self._managed.trigger()
-        self._pending |= changes
+            changes = self._frontend_table.replacement_changes(changes)
+            self._managed_table.trigger()
+        self._pending_changes |= changes
         self._write_pending_changes()
 
     async def wait_until_applied(self) -> None:
         """Wait until all updates are in effect; raise `EnvironmentFailure` if the table cannot be loaded."""
         if not self.is_applied:
-            await self._managed.apply()
+            await self._managed_table.apply()
 
     def _build_conntrack_filter(self, _removed: frozenset[Frontend]) -> StaleEntryFilter | None:
         return missing_dnat_filter(self.frontends) if self.frontends else None
 
     def _needs_full_reload(self) -> bool:
         return (
-            self._managed.loaded_table(self._name) is None
-            or self._content.needs_rule_reload(self._pending)
+            self._managed_table.loaded_table(self._name) is None
+            or self._frontend_table.needs_rule_reload(self._pending_changes)
             or (
-                len(self._pending) >= len(self.frontends)
-                and not any(self._pending.get(frontend, True) for frontend in (*self.frontends, *self._pending))
+                len(self._pending_changes) >= len(self.frontends)
+                and not any(self._pending_changes.get(frontend, True) for frontend in (*self.frontends, *self._pending_changes))
             )
         )
 
@@ -132,25 +132,25 @@ class LoadBalancerTable:
         self._write_pending_changes()
 
     def _write_pending_changes(self) -> None:
-        if not self._pending:
+        if not self._pending_changes:
             return
         if self._needs_full_reload():
-            self._managed.trigger()
+            self._managed_table.trigger()
             return
-        changes = self._pending
-        self._pending = {}
+        changes = self._pending_changes
+        self._pending_changes = {}
         if not changes.keys() <= self.frontends.keys():
             self._conntrack.trigger()
-        for messages in self._content.apply(changes):
-            self._managed.update_elements(messages)
+        for messages in self._frontend_table.apply(changes):
+            self._managed_table.update_elements(messages)
 
     def _desired_tables(self) -> list[Table] | None:
         if not self._has_update and not self._is_adopted:
             return None
         if self._needs_full_reload():
             had_frontends = bool(self.frontends)
-            self._content.apply(self._pending)
-            self._pending = {}
+            self._frontend_table.apply(self._pending_changes)
+            self._pending_changes = {}
             self._is_deleting |= had_frontends and not self.frontends
         return [build_table(self._name, self.frontends, is_rootless=is_in_user_namespace())] if self.frontends else []
 

@@ -75,12 +75,12 @@ class PoolRegistry:
         self.pools: dict[Frontend, Pool] = {}
         self._by_service: dict[str, Pools] = {}
         self._by_frontend: dict[Frontend, dict[str, Pool]] = {}
-        self._changed: set[Frontend] = set()
+        self._changed_frontends: set[Frontend] = set()
 
     @property
     def has_changes(self) -> bool:
         """Return whether any frontend has changed since the last call of `take_changes`."""
-        return bool(self._changed)
+        return bool(self._changed_frontends)
 
     def set_pools(self, service: str, pools: Pools) -> None:
         """Replace the frontends of one service."""
@@ -97,10 +97,10 @@ class PoolRegistry:
                 self._by_frontend[frontend] = claims
                 self.pools[frontend] = claims[min(claims)]
             if old != self.pools.get(frontend):
-                self._changed.add(frontend)
+                self._changed_frontends.add(frontend)
 
     def take_changes(self) -> PoolChanges:
         """Return the frontends whose backend pools have changed since the previous call."""
-        changed = self._changed
-        self._changed = {*()}
+        changed = self._changed_frontends
+        self._changed_frontends = {*()}
         return {frontend: self.pools.get(frontend) for frontend in changed}

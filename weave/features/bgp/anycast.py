@@ -53,17 +53,17 @@ class AnycastAddressTracker:
 
     def __init__(self, mesh: MeshService, me: PeerName, exchange: ConntrackExchange) -> None:
         self._mesh = mesh
-        self._me = me
-        self._exchange = exchange
+        self._local_peer = me
+        self._exchange_conntrack = exchange
         self._table = PerPeerMap[IPAddress, bool]()
-        self._published: frozenset[IPAddress] = frozenset()
+        self._published_addresses: frozenset[IPAddress] = frozenset()
         self.replica = GossipTable(mesh, me, ADVERTISED, self._table, lambda _addresses: None)
 
     def publish(self, addresses: Set[IPAddress]) -> None:
         """Gossip the service IPs and VIPs that this host now advertises in an established BGP session."""
-        for address in sorted(self._published ^ addresses, key=lambda address: address.packed):
+        for address in sorted(self._published_addresses ^ addresses, key=lambda address: address.packed):
             self.replica.publish(address, address in addresses or None)
-        self._published = frozenset(addresses)
+        self._published_addresses = frozenset(addresses)
 
     @asynccontextmanager
     async def connection_handover(self, added: Set[IPAddress], withdrawn: Set[IPAddress]) -> AsyncIterator[None]:
@@ -72,17 +72,17 @@ class AnycastAddressTracker:
         if not addresses:
             yield
             return
-        others = {peer for address in addresses for peer in self._table.entries(address)} - {self._me}
-        senders = others if addresses.isdisjoint(withdrawn) else others | {self._me}
-        receivers = others if addresses.isdisjoint(added) else others | {self._me}
-        await self._exchange(addresses, senders, receivers, is_first=True)
+        others = {peer for address in addresses for peer in self._table.entries(address)} - {self._local_peer}
+        senders = others if addresses.isdisjoint(withdrawn) else others | {self._local_peer}
+        receivers = others if addresses.isdisjoint(added) else others | {self._local_peer}
+        await self._exchange_conntrack(addresses, senders, receivers, is_first=True)
         yield
         await trio.sleep(CONVERGENCE_S)
-        await self._exchange(addresses, senders, receivers, is_first=False)
+        await self._exchange_conntrack(addresses, senders, receivers, is_first=False)
 
     def addresses_advertised_by_peers(self) -> frozenset[IPAddress]:
         """Return the service IPs and VIPs that another reachable host advertises by BGP."""
-        others = {*self._mesh.core.reachable_peers()} - {self._me}
+        others = {*self._mesh.core.reachable_peers()} - {self._local_peer}
         return frozenset(
             address for address in self._table.all_keys() if not others.isdisjoint(self._table.entries(address))
         )

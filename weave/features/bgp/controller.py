@@ -88,12 +88,12 @@ class BgpSpeaker:
         """
         self._neighbours = [_Neighbour(router) for router in routers]
         self._asn = asn
-        self._me = me
+        self._local_peer = me
         self._read_routes = routes
         self._host_addresses = host_addresses
         self._rng = rng
-        self._ready = ready
-        self._anycast = anycast
+        self._wait_until_ready = ready
+        self._anycast_tracker = anycast
         self._is_drained = False
         self._is_restarting = False
         self._has_joined = False
@@ -102,9 +102,9 @@ class BgpSpeaker:
         """The service IPs and VIPs among the routes."""
         self._withdrawn_at_stop: frozenset[IPNetwork] | None = None
         """The routes that the orderly stop withdraws; None while the router runs."""
-        self._selected: AdvertisedPrefixes | None = None
+        self._advertised_prefixes: AdvertisedPrefixes | None = None
         self._routes: frozenset[IPNetwork] = frozenset()
-        self._poll = Reconciler(
+        self._route_reconciler = Reconciler(
             "bgp-routes", self._update_routes, impact="BGP routes are not updated", resync_s=POLL_INTERVAL_S
         )
 
@@ -115,8 +115,8 @@ class BgpSpeaker:
             name="BGP",
             tasks=(self.run,) if self._neighbours else (),
             on_graceful_shutdown=self._withdraw_at_shutdown,
-            channel_handlers={ADVERTISED.channel: self._anycast.replica.receive},
-            refusal_counts=lambda: +Counter({"malformed BGP address": self._anycast.replica.refused}),
+            channel_handlers={ADVERTISED.channel: self._anycast_tracker.replica.receive},
+            refusal_counts=lambda: +Counter({"malformed BGP address": self._anycast_tracker.replica.refused}),
             metrics=self._metrics,
             warnings=self._warnings,
         )
@@ -126,7 +126,7 @@ class BgpSpeaker:
         for neighbour in self._neighbours:
             neighbour.state_changed_at = trio.current_time()
         async with trio.open_nursery() as self._nursery:
-            await self._nursery.start(self._poll.run)
+            await self._nursery.start(self._route_reconciler.run)
             task_status.started()
             for neighbour in self._neighbours:
                 self._nursery.start_soon(self._reconnect, neighbour)
@@ -139,7 +139,7 @@ class BgpSpeaker:
     def set_drained(self, is_drained: bool) -> None:
         """Withdraw all routes while this host is drained, or advertise them again. The sessions stay up."""
         self._is_drained = is_drained
-        self._poll.trigger()
+        self._route_reconciler.trigger()
 
     def keep_routes_at_shutdown(self) -> None:
         """Leave all routes with the neighbours after the shutdown, because the router restarts."""
@@ -147,11 +147,11 @@ class BgpSpeaker:
 
     async def update_routes(self) -> None:
         """Advertise and withdraw routes now, and wait until their connections are handed over."""
-        await self._poll.reconcile_now()
+        await self._route_reconciler.reconcile_now()
 
     async def _withdraw_at_shutdown(self) -> None:
         """On shutdown, withdraw the anycast addresses that another host also advertises."""
-        shared = frozenset() if self._is_restarting else self._anycast.addresses_advertised_by_peers()
+        shared = frozenset() if self._is_restarting else self._anycast_tracker.addresses_advertised_by_peers()
         self._withdrawn_at_stop = frozenset(map(ip_network, shared))
         await self._flush_updates()
 
@@ -182,7 +182,7 @@ class BgpSpeaker:
 
     def _explain_omitted_routes(self, session: Session | None) -> list[str]:
         """Return messages that explain why some addresses or address families are not advertised in a session."""
-        if self._selected is None:
+        if self._advertised_prefixes is None:
             return [NOT_EXPOSED]
         if self._is_drained:
             return [DRAINED]
@@ -190,7 +190,7 @@ class BgpSpeaker:
             return []
         missing = sorted({route.version for route in self._routes} - session.families)
         return [
-            *self._selected.unadvertised_reasons,
+            *self._advertised_prefixes.unadvertised_reasons,
             *(
                 f"no IPv{version} routes are announced: the neighbour has not enabled IPv{version}, "
                 f"or this host has no IPv{version} address on the interface to the neighbour"
@@ -200,8 +200,8 @@ class BgpSpeaker:
 
     async def _update_routes(self) -> None:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
-        self._selected = self._read_routes()
-        selected = AdvertisedPrefixes(frozenset()) if self._selected is None or self._is_drained else self._selected
+        self._advertised_prefixes = self._read_routes()
+        selected = AdvertisedPrefixes(frozenset()) if self._advertised_prefixes is None or self._is_drained else self._advertised_prefixes
         # No other host may rely on the routes of a host that shuts down.
         is_stopping = self._withdrawn_at_stop is not None and not self._is_restarting
         families = {
@@ -215,7 +215,7 @@ class BgpSpeaker:
             selected.draining_addresses
         ):  # open connections need the route; keep it until another host can take the new clients
             routes |= self._routes.intersection(
-                map(ip_network, selected.draining_addresses - self._anycast.addresses_advertised_by_peers())
+                map(ip_network, selected.draining_addresses - self._anycast_tracker.addresses_advertised_by_peers())
             )
         anycast = frozenset(
             address
@@ -224,11 +224,11 @@ class BgpSpeaker:
         )
         before = self._anycast_addresses if any(neighbour.session for neighbour in self._neighbours) else anycast
         published = {address for address in selected.anycast_addresses if address.version in families}
-        self._anycast.publish(published & before)  # a new route counts only once it is announced
-        async with self._anycast.connection_handover(anycast - before, before - anycast):
+        self._anycast_tracker.publish(published & before)  # a new route counts only once it is announced
+        async with self._anycast_tracker.connection_handover(anycast - before, before - anycast):
             self._anycast_addresses = anycast
             self._announce_routes(routes)
-            self._anycast.publish(published)
+            self._anycast_tracker.publish(published)
 
     def _announce_routes(self, routes: frozenset[IPNetwork]) -> None:
         if routes == self._routes:
@@ -242,7 +242,7 @@ class BgpSpeaker:
 
     async def _reconnect(self, neighbour: _Neighbour) -> None:
         """Run sessions with a neighbour, and reconnect after each failure."""
-        await self._ready()
+        await self._wait_until_ready()
         while True:
             try:
                 await self._run_session(neighbour)
@@ -289,7 +289,7 @@ class BgpSpeaker:
 
     async def _import_connections_for_ecmp(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Take over connections from the other hosts, because the first session adds this host to the ECMP paths."""
-        async with self._anycast.connection_handover(self._anycast_addresses, frozenset()):
+        async with self._anycast_tracker.connection_handover(self._anycast_addresses, frozenset()):
             task_status.started()
 
     async def _exchange_messages(self, neighbour: _Neighbour, session: Session, stream: trio.SocketStream) -> NoReturn:
@@ -317,7 +317,7 @@ class BgpSpeaker:
                 neighbour.last_error = ""
                 neighbour.has_connected = True
                 session.announce(self._routes)
-                self._poll.trigger()
+                self._route_reconciler.trigger()
                 log.info(
                     "BGP session established",
                     extra=fields(router=neighbour.peer_config.address, routes=len(session.announced)),
@@ -330,7 +330,7 @@ class BgpSpeaker:
         return SessionConfig(
             self._asn,
             router.asn,
-            router_id if isinstance(router_id, IPv4Address) else IPv4Address(mac_bytes(self._me)[2:]),
+            router_id if isinstance(router_id, IPv4Address) else IPv4Address(mac_bytes(self._local_peer)[2:]),
             hops,
         )
 
@@ -345,7 +345,7 @@ class BgpSpeaker:
                 raise EnvironmentFailure(f"the next hop {hop} is no longer an address of this host; reconnecting")
 
     def _warnings(self) -> list[Finding]:
-        if self._neighbours and self._selected is None:
+        if self._neighbours and self._advertised_prefixes is None:
             return [codes.BGP_NOT_EXPOSED.finding()]
         due = trio.current_time() - WARNING_DELAY_S
         return [

@@ -110,7 +110,7 @@ class Session:
         self._has_four_octet_as = True
         self._hold_deadline = now + OPEN_TIMEOUT_S
         self._keepalive_due = inf
-        self._out = [
+        self._outgoing_messages = [
             encode_open(
                 OpenMessage(
                     config.asn,
@@ -126,8 +126,8 @@ class Session:
 
     def take_output(self) -> bytes:
         """Return the pending bytes to send to the neighbour."""
-        data = b"".join(self._out)
-        self._out.clear()
+        data = b"".join(self._outgoing_messages)
+        self._outgoing_messages.clear()
         return data
 
     def deadline(self) -> float:
@@ -137,14 +137,14 @@ class Session:
     def run_timers(self, now: float) -> None:
         """Send a KEEPALIVE if one is due, and end the session if the hold timer has expired."""
         if now >= self._hold_deadline:
-            self._out.append(encode_notification(4, 0))
+            self._outgoing_messages.append(encode_notification(4, 0))
             raise RemoteError(
                 f"the neighbour has sent nothing for {self._hold_s:.0f} s; check that it is reachable"
                 if self.state is SessionState.ESTABLISHED
                 else "the neighbour accepts the connection but sends no OPEN; restart its BGP daemon"
             )
         if now >= self._keepalive_due:
-            self._out.append(encode_message(MessageType.KEEPALIVE))
+            self._outgoing_messages.append(encode_message(MessageType.KEEPALIVE))
             self._keepalive_due = now + self._hold_s / KEEPALIVES
 
     def announce(self, routes: Iterable[IPNetwork]) -> None:
@@ -161,7 +161,7 @@ class Session:
                 if self._hold_s:
                     self._hold_deadline = now + self._hold_s
         except BgpError as exc:
-            self._out.append(exc.notification)
+            self._outgoing_messages.append(exc.notification)
             raise
 
     def _handle_message(self, kind: MessageType, body: bytes, now: float) -> None:
@@ -173,7 +173,7 @@ class Session:
             case SessionState.OPEN_CONFIRM, MessageType.KEEPALIVE:
                 self.state = SessionState.ESTABLISHED
                 self._send_changes()
-                self._out += [encode_end_of_rib(version) for version in sorted(self.families)]
+                self._outgoing_messages += [encode_end_of_rib(version) for version in sorted(self.families)]
             case SessionState.ESTABLISHED, MessageType.ROUTE_REFRESH:
                 self.announced = frozenset()
                 self._send_changes()
@@ -199,7 +199,7 @@ class Session:
         if self._hold_s:
             self._keepalive_due = now + self._hold_s / KEEPALIVES
         self.state = SessionState.OPEN_CONFIRM
-        self._out.append(encode_message(MessageType.KEEPALIVE))
+        self._outgoing_messages.append(encode_message(MessageType.KEEPALIVE))
 
     def _send_changes(self) -> None:
         """Send UPDATE messages for the difference between the advertised and the desired routes."""
@@ -207,8 +207,8 @@ class Session:
         for version in sorted(self.families):
             withdrawn = sorted(route for route in self.announced - desired if route.version == version)
             new = sorted(route for route in desired - self.announced if route.version == version)
-            self._out += encode_withdrawal(withdrawn, version)
-            self._out += encode_routes(
+            self._outgoing_messages += encode_withdrawal(withdrawn, version)
+            self._outgoing_messages += encode_routes(
                 new,
                 PathAttributes(
                     self.config.asn,

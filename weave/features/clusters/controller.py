@@ -121,11 +121,11 @@ class ClusterController:
         self.on_members_changed = Hook[[]]()
         self.known_hosts: dict[PeerName, KnownHost] = {}
         """The hosts of the joined clusters, including those that the mesh has forgotten."""
-        self._host = host
+        self._dependencies = host
         self._inter_cluster = host.inter_cluster
         self._cluster_peers = tuple(cluster_peers)
         self._importer = JoinedClusterImporter(self._inter_cluster, host.imports)
-        self._registry = ReplicatedMap(
+        self._cluster_registry = ReplicatedMap(
             self._inter_cluster,
             host.local_peer,
             InterClusterStore(host.store),
@@ -133,9 +133,9 @@ class ClusterController:
             self.state.registry,
             lambda _clusters: self._update_membership(),
         )
-        self._stored: Cluster | None = None
-        self._admitting = trio.Lock()
-        self._targets: frozenset[str] = frozenset()
+        self._stored_cluster: Cluster | None = None
+        self._admission_lock = trio.Lock()
+        self._dial_targets: frozenset[str] = frozenset()
         self._disconnect_at: dict[PeerName, float] = {}
         """The connected peers of clusters that have left, each with the time at which to disconnect."""
         self._route_conflicts: dict[IPNetwork, Finding] = {}
@@ -148,13 +148,13 @@ class ClusterController:
             resync_s=COMPACT_INTERVAL_S,
             impact="cannot update the list of joined clusters",
         )
-        self._cleanup = Reconciler(
+        self._cleanup_reconciler = Reconciler(
             "cluster-cleanup",
             self._disconnect_departed_clusters,
             debounce_s=DEBOUNCE_S,
             impact="cannot close the connections to clusters that have left",
         )
-        self._rendezvous = Reconciler(
+        self._rendezvous_reconciler = Reconciler(
             "rendezvous",
             self._select_rendezvous_relays,
             debounce_s=DEBOUNCE_S,
@@ -164,7 +164,7 @@ class ClusterController:
         self._subscribe_hooks()
 
     def _subscribe_hooks(self) -> None:
-        mesh = self._host.mesh
+        mesh = self._dependencies.mesh
         inter = self._inter_cluster
         features = {CLUSTER: str(self.state.local)}
         mesh.hello_features.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_id})
@@ -175,8 +175,8 @@ class ClusterController:
         inter.core.add_features(features)
         inter.on_changed.subscribe(self._entries_changed)
         inter.on_peers_changed.subscribe(self._update_membership)
-        inter.on_connections_changed.subscribe(self._cleanup.trigger)
-        inter.on_persist.subscribe(lambda changes: self._host.persister.enqueue(with_table_prefix(changes)))
+        inter.on_connections_changed.subscribe(self._cleanup_reconciler.trigger)
+        inter.on_persist.subscribe(lambda changes: self._dependencies.persister.enqueue(with_table_prefix(changes)))
 
     @property
     def inter_cluster_mesh_component(self) -> Component:
@@ -203,18 +203,18 @@ class ClusterController:
             tasks=(
                 self._reconciler.run,
                 self.exporter.reconciler.run,
-                self._cleanup.run,
-                self._rendezvous.run,
-                self._host.routes.reconciler.run,
+                self._cleanup_reconciler.run,
+                self._rendezvous_reconciler.run,
+                self._dependencies.routes.reconciler.run,
             ),
         )
 
     async def _recover(self) -> None:
-        store = self._host.store
+        store = self._dependencies.store
         try:
             if (row := (await store.read(LOCAL_CLUSTER_TABLE)).get(LOCAL_CLUSTER_KEY)) is not None:
-                self._stored = decode_cluster(row.decode())
-                self.state.set_former_cluster(self._stored)
+                self._stored_cluster = decode_cluster(row.decode())
+                self.state.set_former_cluster(self._stored_cluster)
             for key, row in (await store.read(known_hosts.TABLE)).items():
                 self.known_hosts[PeerName(key.decode())] = KnownHost.decode(row)
         except (WireError, UnicodeDecodeError) as exc:
@@ -224,13 +224,13 @@ class ClusterController:
 
     def reports(self) -> list[ClusterReport]:
         """Return the name, IP ranges, state and host counts of each cluster, the local cluster first."""
-        return self.state.reports(self._inter_cluster.core.reachable_peers(), self._host.peers_with_link_down())
+        return self.state.reports(self._inter_cluster.core.reachable_peers(), self._dependencies.peers_with_link_down())
 
     def endpoints(self) -> list[JoinedClusterEndpointReport]:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
-        table = self._host.imports.endpoints
+        table = self._dependencies.imports.endpoints
         peers = self.state.joined_peers()
-        table.set_reachable_peers(self._host.multi_cluster_view.reachable())
+        table.set_reachable_peers(self._dependencies.multi_cluster_view.reachable())
         return [
             {
                 "cluster": peers[endpoint.peer].name,
@@ -255,13 +255,13 @@ class ClusterController:
 
     def clusters_by_peer(self) -> dict[PeerName, Cluster]:
         """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
-        own = self._host.mesh.core.nicknames()
+        own = self._dependencies.mesh.core.nicknames()
         return {
-            self._host.local_peer: self.state.local,
+            self._dependencies.local_peer: self.state.local,
             **{
                 peer: cluster
                 for peer, cluster in self.state.peers.items()
-                if peer in self._host.multi_cluster_view.joined or (peer in own and cluster == self.state.local)
+                if peer in self._dependencies.multi_cluster_view.joined or (peer in own and cluster == self.state.local)
             },
         }
 
@@ -281,7 +281,7 @@ class ClusterController:
         unreachable = [row["Name"] for row in self.reports() if row["State"] == UNREACHABLE and row["Name"] != name]
         for version in self.state.registered_versions(cluster):
             entry = replace(self.state.registry.get(version) or ClusterRegistration(is_joined=True), is_joined=False)
-            await self._registry.put(
+            await self._cluster_registry.put(
                 version, entry, above_version=1
             )  # every host of a cluster may register it with version 1
         return unreachable
@@ -292,17 +292,17 @@ class ClusterController:
             return
         if (refusal := self.state.check_invited_cluster(cluster)) is not None:
             raise Conflict(f"cannot readmit the cluster {cluster.name}: {refusal[1]}")
-        await self._registry.put(cluster, self.state.registration_for(cluster))
+        await self._cluster_registry.put(cluster, self.state.registration_for(cluster))
 
     def tunnels_changed(self) -> None:
         """Reconcile, if a tunnel to a host of an unreachable cluster has started or stopped answering."""
-        if self._tunnelled_peers() != self._host.multi_cluster_view.tunnelled:
+        if self._tunnelled_peers() != self._dependencies.multi_cluster_view.tunnelled:
             self._update_membership()
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
     def _free_range_hello_features(self) -> dict[str, str] | None:
-        is_inviting = self._host.mesh.invitations.valid_psks(trio.current_time())
+        is_inviting = self._dependencies.mesh.invitations.valid_psks(trio.current_time())
         return {FREE_RANGES: self.state.ipalloc_range_for_new_site()} if is_inviting else None
 
     def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
@@ -329,7 +329,7 @@ class ClusterController:
         version = hello.features.get(JOIN_VERSION)
         if remote is None or not isinstance(version, int):
             return  # the invitation admits a host of the local cluster
-        async with self._admitting:
+        async with self._admission_lock:
             refusal = self._check_peer(hello)  # a concurrent request may have taken the range
             if refusal is not None:
                 raise LinkClosed(refusal[1])
@@ -338,7 +338,7 @@ class ClusterController:
             keeps_own_entry = CLUSTER_ID in hello.features and self.state.registry.get(cluster) is None
             above_version = 0 if keeps_own_entry else min(version, MAX_VERSION // 2)
             try:
-                await self._registry.put(cluster, self.state.registration_for(cluster), above_version=above_version)
+                await self._cluster_registry.put(cluster, self.state.registration_for(cluster), above_version=above_version)
             except WeaveError as exc:
                 raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
 
@@ -346,7 +346,7 @@ class ClusterController:
 
     def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         if channel == REGISTRY_CHANNEL:
-            self._registry.receive(changes)
+            self._cluster_registry.receive(changes)
         elif channel in SHARED_CHANNELS:
             self._importer.entries_changed(channel, changes)
 
@@ -363,19 +363,19 @@ class ClusterController:
         )
         for cluster in sorted(before.symmetric_difference(state.joined), key=str):
             log.info("cluster removed" if cluster in before else "cluster joined", extra=fields(cluster=cluster))
-        own = self._host.mesh.core.nicknames()
+        own = self._dependencies.mesh.core.nicknames()
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
-        self._host.multi_cluster_view.set_joined_peers(frozenset(peers))
-        self._host.multi_cluster_view.set_tunnelled_peers(self._tunnelled_peers())
-        self._inter_cluster.core.set_alive_unreachable_peers(self._host.multi_cluster_view.tunnelled)
+        self._dependencies.multi_cluster_view.set_joined_peers(frozenset(peers))
+        self._dependencies.multi_cluster_view.set_tunnelled_peers(self._tunnelled_peers())
+        self._inter_cluster.core.set_alive_unreachable_peers(self._dependencies.multi_cluster_view.tunnelled)
         self._importer.set_peers(
-            peers, self._inter_cluster.core.reachable_peers() | self._host.multi_cluster_view.tunnelled
+            peers, self._inter_cluster.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnelled
         )
         self._update_known_hosts(peers)
         self.on_members_changed()
         self._reconciler.trigger()
-        self._cleanup.trigger()
-        self._rendezvous.trigger()
+        self._cleanup_reconciler.trigger()
+        self._rendezvous_reconciler.trigger()
 
     def _unreachable_clusters(self) -> set[Cluster]:
         reachable = self._inter_cluster.core.reachable_peers()
@@ -390,7 +390,7 @@ class ClusterController:
         if not unreachable:
             return frozenset()
         return frozenset(
-            peer for peer in self._host.peers_with_live_tunnel() if self.state.peers.get(peer) in unreachable
+            peer for peer in self._dependencies.peers_with_live_tunnel() if self.state.peers.get(peer) in unreachable
         )
 
     def _update_known_hosts(self, peers: Mapping[PeerName, Cluster]) -> None:
@@ -403,17 +403,17 @@ class ClusterController:
         }
         hosts = known_hosts.merge_hosts(self.known_hosts, current, self._unreachable_clusters())
         if hosts != self.known_hosts:
-            self._host.persister.enqueue(known_hosts.changed_rows(self.known_hosts, hosts))
+            self._dependencies.persister.enqueue(known_hosts.changed_rows(self.known_hosts, hosts))
             self.known_hosts = hosts
 
     async def _select_rendezvous_relays(self) -> None:
         """Select the rendezvous relays, and the peers to which the sleeve link may become idle."""
-        linked = self._host.multi_cluster_view
+        linked = self._dependencies.multi_cluster_view
         relays = rendezvous_relays(self._inter_cluster.core.peers(), self.clusters_by_peer())
-        on_demand = on_demand_peers(self._host.local_peer, linked.joined, relays)
+        on_demand = on_demand_peers(self._dependencies.local_peer, linked.joined, relays)
         if (relays, on_demand) != (linked.rendezvous, linked.on_demand):
             linked.set_nat_traversal_peers(relays, on_demand)
-            self._host.imports.links_changed()
+            self._dependencies.imports.links_changed()
 
     async def _reconcile(self) -> None:
         self._update_dial_targets()
@@ -423,16 +423,16 @@ class ClusterController:
             problem: self._warning_since.get(problem, now) for problem in self._disconnection_warnings()
         }
         await self._register_local_cluster()
-        await self._registry.compact()
+        await self._cluster_registry.compact()
 
     async def _register_local_cluster(self) -> None:
         """Register the local cluster, or the change of its name or ranges."""
         local = self.state.local
         if (entry := self.state.local_registration()) is not None:
-            await self._registry.put(local, entry, above_version=entry.generation)
-        if self._stored != local:
-            await self._host.store.commit([Put(LOCAL_CLUSTER_TABLE, LOCAL_CLUSTER_KEY, str(local).encode())])
-            self._stored = local
+            await self._cluster_registry.put(local, entry, above_version=entry.generation)
+        if self._stored_cluster != local:
+            await self._dependencies.store.commit([Put(LOCAL_CLUSTER_TABLE, LOCAL_CLUSTER_KEY, str(local).encode())])
+            self._stored_cluster = local
             self.state.set_former_cluster(local)
 
     def _update_dial_targets(self) -> None:
@@ -442,23 +442,23 @@ class ClusterController:
         which this router has an outbound connection in the local cluster's mesh.
         """
         neighbours = (
-            view.address for view in self._host.mesh.core.connections() if view.outbound and CLUSTER in view.features
+            view.address for view in self._dependencies.mesh.core.connections() if view.outbound and CLUSTER in view.features
         )
         targets = frozenset((*self._cluster_peers, *neighbours))
-        if targets != self._targets:
+        if targets != self._dial_targets:
             self._inter_cluster.connect(sorted(targets), replace=True)
-            self._targets = targets
+            self._dial_targets = targets
 
     def _update_routes(self) -> None:
         """Route to the IP ranges of the joined clusters. Skip a range if another route of this host lies inside it."""
         overlaps = {
             (cluster.name, range_): [
-                route for route in self._host.find_overlapping_routes(range_) if is_inside_range(route, range_)
+                route for route in self._dependencies.find_overlapping_routes(range_) if is_inside_range(route, range_)
             ]
             for cluster in self.state.joined
             for range_ in cluster.ranges
         }
-        self._host.routes.set_ranges(range_ for (_, range_), routes in overlaps.items() if not routes)
+        self._dependencies.routes.set_ranges(range_ for (_, range_), routes in overlaps.items() if not routes)
         self._route_conflicts = {
             range_: codes.CLUSTER_UNROUTED.finding(cluster=name, range=range_, route=routes[0])
             for (name, range_), routes in overlaps.items()
@@ -480,7 +480,7 @@ class ClusterController:
             if now >= due:
                 self._inter_cluster.disconnect(peer, RefusalReason.CLUSTER_LEFT.message)
             else:
-                self._cleanup.trigger_at(due)
+                self._cleanup_reconciler.trigger_at(due)
 
     # --- status --------------------------------------------------------------------------------------------------
 
@@ -490,24 +490,24 @@ class ClusterController:
             self.state,
             core.nicknames(),
             core.reachable_peers(),
-            self._host.peers_with_link_down(),
+            self._dependencies.peers_with_link_down(),
             self._route_conflicts,
             tuple(self._cluster_peer_errors()),
         )
 
     def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         if client is not None:
-            owners = (endpoint.peer for endpoint in self._host.imports.endpoints.by_address(destination))
+            owners = (endpoint.peer for endpoint in self._dependencies.imports.endpoints.by_address(destination))
             yield from list(
                 self._health_snapshot().explain_unreachable_address(destination, next(owners, None))
-            ) or explain_unjoined_subnet(client, destination, self.state.joined, self._host.joined_subnets)
+            ) or explain_unjoined_subnet(client, destination, self.state.joined, self._dependencies.joined_subnets)
 
     def _locate_endpoint(self, address: IPAddress) -> EndpointReport | None:
         nicknames = self._inter_cluster.core.nicknames()
         return next(
             (
                 endpoint_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False)
-                for endpoint in self._host.imports.endpoints.by_address(address)
+                for endpoint in self._dependencies.imports.endpoints.by_address(address)
                 if endpoint.peer is not None
             ),
             None,
@@ -518,7 +518,7 @@ class ClusterController:
 
         If the name has no address, return the addresses that unreachable hosts of other clusters registered for it.
         """
-        record_store = self._host.imports.record_store
+        record_store = self._dependencies.imports.record_store
         return (
             ()
             if record_store is None
@@ -531,7 +531,7 @@ class ClusterController:
             for row in self.reports()
             if row["State"] == UNREACHABLE
         )
-        own = self._host.mesh.core.reachable_peers()
+        own = self._dependencies.mesh.core.reachable_peers()
         core = self._inter_cluster.core
         missing = [
             peer
@@ -567,4 +567,4 @@ class ClusterController:
         counts = Counter(
             {f"inter-cluster {reason}": count for reason, count in self._inter_cluster.core.rejection_counts.items()}
         )
-        return counts + self._importer.refused + Counter({"bad cluster": self._registry.refused})
+        return counts + self._importer.refused + Counter({"bad cluster": self._cluster_registry.refused})

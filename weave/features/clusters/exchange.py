@@ -51,16 +51,16 @@ class InterClusterExporter:
         self._mesh = mesh
         self._inter_cluster = inter_cluster
         self._network_of = network_of
-        self._stale = set(SHARED_CHANNELS)
+        self._channels_to_export = set(SHARED_CHANNELS)
 
     def schedule_channel_export(self, channel: str) -> None:
         """Schedule the export of a gossip channel to other clusters, because this router's entries have changed."""
         if channel in SHARED_CHANNELS:
-            self._stale.add(channel)
+            self._channels_to_export.add(channel)
             self.reconciler.trigger()
 
     async def _export_entries(self) -> None:
-        for channel in sorted(self._stale):
+        for channel in sorted(self._channels_to_export):
             desired = {
                 entry.key: entry.value
                 for entry in self._mesh.core.entries_of(channel, self._local_peer)
@@ -74,7 +74,7 @@ class InterClusterExporter:
             for key in sorted(desired.keys() | present.keys()):
                 if desired.get(key) != present.get(key):
                     self._inter_cluster.publish(channel, key, desired.get(key))
-            self._stale.discard(channel)
+            self._channels_to_export.discard(channel)
 
     def _is_exportable(self, entry: ChannelChange) -> bool:
         """Return whether other clusters may receive a DNS entry. Names in isolated Docker networks are not exported."""

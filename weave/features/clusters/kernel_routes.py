@@ -85,7 +85,7 @@ class ClusterRoutes:
         self._interfaces = interfaces
         self._default_subnets = default_subnets
         self._ranges: frozenset[IPNetwork] = frozenset()
-        self._applied: dict[OverlayInterface, frozenset[IPNetwork]] = {}
+        self._installed_routes: dict[OverlayInterface, frozenset[IPNetwork]] = {}
         self._failing_since: dict[OverlayInterface, float] = {}
         self._lock = trio.Lock()
         self.reconciler = Reconciler(
@@ -112,23 +112,23 @@ class ClusterRoutes:
     async def add_container_routes(self, attachment: ContainerAttachment) -> None:
         """Add the routes to other clusters in a new container. After a failure, the reconciler retries and reports."""
         for interface in interfaces_of([attachment]) if self._ranges else ():
-            self._applied.pop(interface, None)
+            self._installed_routes.pop(interface, None)
             with suppress(WeaveError):
                 await self._sync_interface_routes(interface)
         self.reconciler.trigger()
 
     def _resync(self) -> None:
         if self._ranges:
-            self._applied.clear()
+            self._installed_routes.clear()
 
     async def _reconcile(self) -> None:
         interfaces = list(self._interfaces())
         now = trio.current_time()
-        self._applied = {interface: self._applied[interface] for interface in interfaces if interface in self._applied}
+        self._installed_routes = {interface: self._installed_routes[interface] for interface in interfaces if interface in self._installed_routes}
         errors: dict[OverlayInterface, WeaveError] = {}
         for interface in interfaces:
             try:
-                if self._applied.get(interface) != self._ranges:
+                if self._installed_routes.get(interface) != self._ranges:
                     await self._sync_interface_routes(interface)
             except WeaveError as exc:
                 errors[interface] = exc
@@ -145,7 +145,7 @@ class ClusterRoutes:
             desired = desired_routes(interface.addresses, self._default_subnets, ranges)
             with namespace(interface.netns) as descriptor:
                 await run_in_netns_async(descriptor, lambda _: _write_routes(interface, desired))
-            self._applied[interface] = ranges
+            self._installed_routes[interface] = ranges
 
 
 def _write_routes(interface: OverlayInterface, desired: dict[IPNetwork, IPAddress]) -> None:

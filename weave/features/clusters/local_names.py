@@ -31,7 +31,7 @@ class ClusterNameHistory:
         self._record_store = record_store
         self._store = store
         self._persister = persister
-        self._current: set[str] = set()
+        self._current_names: set[str] = set()
         self._removed_at: dict[str, float] = {}
         self._reconciler = Reconciler(
             "local names",
@@ -54,11 +54,11 @@ class ClusterNameHistory:
 
     async def _reconcile(self) -> None:
         now = trio.current_time()
-        before = self._current | self._removed_at.keys()
+        before = self._current_names | self._removed_at.keys()
         current = self._record_store.non_isolated_names()
         removed_at = {name: self._removed_at.get(name, now) for name in before - current}
         recent = nlargest(MAX_REMOVED_NAMES, removed_at.items(), key=lambda removal: (removal[1], removal[0]))
-        self._current = current
+        self._current_names = current
         self._removed_at = {name: since for name, since in recent if now < since + REMEMBER_S}
         names = current | self._removed_at.keys()
         if names == before:

@@ -81,8 +81,8 @@ class ClusterNameController:
         self._store = store
         self._host_addresses = host_addresses
         self._clusters = clusters
-        self._stored = ClusterNameAssignment()
-        self._requested = ClusterNameAssignment()
+        self._stored_assignment = ClusterNameAssignment()
+        self._requested_assignment = ClusterNameAssignment()
         self._restart_at = 0.0
         self._reconciler = Reconciler(
             "cluster name",
@@ -105,7 +105,7 @@ class ClusterNameController:
         """Name the cluster on all hosts; return the nicknames of the known hosts that have not stored the name."""
         if self._settings.is_explicit_cluster or self._settings.expect_agent:
             raise Conflict("the options of this router set its cluster name; change --cluster-name on each host")
-        network_range = network_range or self._stored.network_range or DEFAULT_NETWORK_RANGE
+        network_range = network_range or self._stored_assignment.network_range or DEFAULT_NETWORK_RANGE
         networks = parse_network_range(network_range)
         assignment = ClusterNameAssignment(
             self._newest_assignment().version + 1, check_cluster_name(name), ",".join(map(str, networks))
@@ -120,7 +120,7 @@ class ClusterNameController:
                 raise LocalError(f"--network-range {network_range} contains an address of the host {peer.nickname}")
         for neighbour in self._mesh.core.connections():
             cluster = cluster_from_features(neighbour.features)
-            if cluster is not None and cluster.name not in (name, self._stored.name):
+            if cluster is not None and cluster.name not in (name, self._stored_assignment.name):
                 raise Conflict(f"{neighbour.nickname} has the --cluster-name {cluster.name}; use that name")
         return await self._distribute_assignment(assignment)
 
@@ -132,15 +132,15 @@ class ClusterNameController:
 
     def is_restart_pending(self) -> bool:
         """Return whether the stored assignment differs from the options of the running router."""
-        return apply_assignment(self._settings, self._stored) != self._settings
+        return apply_assignment(self._settings, self._stored_assignment) != self._settings
 
     async def _distribute_assignment(self, assignment: ClusterNameAssignment) -> list[str]:
         self._check_joined_clusters(assignment)
-        self._requested = assignment
+        self._requested_assignment = assignment
         try:
             await self._reconciler.reconcile_now()
         finally:
-            self._requested = ClusterNameAssignment()  # a failed request must not take effect later
+            self._requested_assignment = ClusterNameAssignment()  # a failed request must not take effect later
         with trio.move_on_after(CONFIRM_S):
             while any(peer.reachable for peer in self._unconfirmed_peers(assignment)):  # noqa: ASYNC110 - bounded poll
                 await trio.sleep(POLL_S)
@@ -152,7 +152,7 @@ class ClusterNameController:
         return [peer for peer in self._mesh.core.peers() if assignment_of(peer) != assignment]
 
     def _newest_assignment(self) -> ClusterNameAssignment:
-        return newest_assignment(max(self._stored, self._requested), self._mesh.core.peers())
+        return newest_assignment(max(self._stored_assignment, self._requested_assignment), self._mesh.core.peers())
 
     def _validate_assignment(self, assignment: ClusterNameAssignment) -> None:
         settings = apply_assignment(self._settings, assignment)
@@ -172,15 +172,15 @@ class ClusterNameController:
             raise Conflict(reason)
 
     async def _recover(self) -> None:
-        self._stored = await read_assignment(self._store)
-        if self._stored.version:
-            self._mesh.set_feature(FEATURE, self._stored.encode())
+        self._stored_assignment = await read_assignment(self._store)
+        if self._stored_assignment.version:
+            self._mesh.set_feature(FEATURE, self._stored_assignment.encode())
 
     async def _reconcile(self) -> None:
-        if (newest := self._newest_assignment()) != self._stored:
+        if (newest := self._newest_assignment()) != self._stored_assignment:
             self._validate_assignment(newest)
             await self._store.commit([Put(TABLE, KEY, newest.encode())])
-            self._stored = newest
+            self._stored_assignment = newest
             self._mesh.set_feature(FEATURE, newest.encode())
             self._restart_at = trio.current_time() + self._restart_delay_s()
         if not self.is_restart_pending():

@@ -45,13 +45,13 @@ class ClusterState:
         self.local_id = derive_cluster_id(local)
         self.predecessor: Cluster | None = None
         """The former name and ranges of the local cluster, until the change has been registered."""
-        self._former: Cluster | None = None
-        self._versions: dict[str, list[Cluster]] = {}
+        self._former_cluster: Cluster | None = None
+        self._versions_by_cluster_id: dict[str, list[Cluster]] = {}
         """The registered names and ranges of each cluster ID, the newest first."""
 
     def set_former_cluster(self, former: Cluster | None) -> None:
         """Set the name and ranges with which this router last ran; None if they are unknown."""
-        self._former = former
+        self._former_cluster = former
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
         """Record the cluster to which each peer belongs, and recompute `joined` and `conflicts`.
@@ -78,20 +78,20 @@ class ClusterState:
 
     def _index_registry(self) -> None:
         entries = self.registry.live_values()
-        self._versions = {}
+        self._versions_by_cluster_id = {}
         for cluster in sorted(entries, key=lambda cluster: (-entries[cluster].generation, str(cluster))):
-            self._versions.setdefault(self._registered_id(cluster), []).append(cluster)
+            self._versions_by_cluster_id.setdefault(self._registered_id(cluster), []).append(cluster)
         self.predecessor = self._find_predecessor(entries)
         self.local_id = self._registered_id(self.predecessor or self.local)
 
     def _find_predecessor(self, entries: Mapping[Cluster, ClusterRegistration]) -> Cluster | None:
-        """Return the joined cluster that the local options change. An earlier release has not stored `_former`."""
-        if self._former is not None:
-            candidates = [self._former] if self._former in entries and self._former != self.local else []
+        """Return the joined cluster that the local options change. An earlier release has not stored `_former_cluster`."""
+        if self._former_cluster is not None:
+            candidates = [self._former_cluster] if self._former_cluster in entries and self._former_cluster != self.local else []
         else:
             candidates = [] if self.local in entries else [old for old in entries if old.name == self.local.name]
         for former in sorted(candidates, key=str):
-            versions = self._versions[self._registered_id(former)]
+            versions = self._versions_by_cluster_id[self._registered_id(former)]
             if (
                 self.local.is_compatible_with_previous(former)
                 and versions[0] != self.local
@@ -111,14 +111,14 @@ class ClusterState:
         """Return a cluster's ID. `claimed_id`, from a hello, identifies a change that is not in the registry yet."""
         if cluster == self.local:
             return self.local_id
-        versions = [self.local] if claimed_id == self.local_id else self._versions.get(claimed_id, [])
+        versions = [self.local] if claimed_id == self.local_id else self._versions_by_cluster_id.get(claimed_id, [])
         if self.registry.get(cluster) is None and any(map(cluster.is_compatible_with_previous, versions)):
             return claimed_id
         return self._registered_id(cluster)
 
     def registered_versions(self, cluster: Cluster) -> list[Cluster]:
         """Return all registered names and ranges of a cluster, the newest first."""
-        return self._versions.get(self.id_of(cluster), [])
+        return self._versions_by_cluster_id.get(self.id_of(cluster), [])
 
     def _latest_name_and_ranges(self, cluster: Cluster) -> Cluster | None:
         """Return the newest name and ranges of a cluster that fit `--network-range`; None if it is not registered."""
@@ -139,7 +139,7 @@ class ClusterState:
 
     def _other_clusters(self) -> list[Cluster]:
         """Return the current name and ranges of each other cluster, joined or left, sorted."""
-        current = (self._latest_name_and_ranges(versions[0]) for versions in self._versions.values())
+        current = (self._latest_name_and_ranges(versions[0]) for versions in self._versions_by_cluster_id.values())
         return sorted((cluster for cluster in current if cluster is not None and cluster != self.local), key=str)
 
     def registered_clusters(self) -> list[Cluster]:
@@ -148,7 +148,7 @@ class ClusterState:
 
     def has_left(self, cluster: Cluster, claimed_id: str = "") -> bool:
         """Return whether a cluster has left the network."""
-        versions = self._versions.get(self.id_of(cluster, claimed_id), ())
+        versions = self._versions_by_cluster_id.get(self.id_of(cluster, claimed_id), ())
         return not self._are_all_versions_joined(versions)
 
     def local_registration(self) -> ClusterRegistration | None:
@@ -209,7 +209,7 @@ class ClusterState:
             if self.registry.get(remote)
             else [other for other in self.registered_clusters() if self.id_of(other) != remote_id]
         )
-        has_changed = any(version != remote for version in self._versions.get(remote_id, ()))
+        has_changed = any(version != remote for version in self._versions_by_cluster_id.get(remote_id, ()))
         # A cluster may have added an address family that this host's --network-range does not have yet.
         return self._find_conflict(remote.restrict_to_families(self.network_ranges) if has_changed else remote, others)
 

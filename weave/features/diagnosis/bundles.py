@@ -35,9 +35,9 @@ class BundleCollector:
 
     def __init__(self, settings: Settings, calls: RpcChannel, report: Callable[[], Report]) -> None:
         self._settings = settings
-        self._calls = calls
+        self._rpc = calls
         self._report = report
-        self._chunks: list[bytes] = []
+        self._bundle_chunks: list[bytes] = []
 
     async def collect_from_all_hosts(self) -> dict[str, Files]:
         """Return the files of this host and of all reachable hosts, by host."""
@@ -63,10 +63,10 @@ class BundleCollector:
         return {"report.json": json.dumps(self._report(), indent=1), **files}
 
     async def _fetch_remote_files(self, peer: PeerName) -> Files:
-        first = await self._calls.call(peer, {"o": "bundle", "i": 0})
+        first = await self._rpc.call(peer, {"o": "bundle", "i": 0})
         chunks = [expect_bytes(first.get("z"), "a piece", max_len=CHUNK_BYTES)]
         for number in range(1, expect_int(first.get("n"), "the chunk count", high=MAX_CHUNKS)):
-            response = await self._calls.call(peer, {"o": "bundle", "i": number})
+            response = await self._rpc.call(peer, {"o": "bundle", "i": number})
             chunks.append(expect_bytes(response.get("z"), "a piece", max_len=CHUNK_BYTES))
         return unpack_files(b"".join(chunks))
 
@@ -75,11 +75,11 @@ class BundleCollector:
         number = expect_int(request.get("i"), "the chunk index", high=MAX_CHUNKS)
         if number == 0:
             packed = zlib.compress(json.dumps(await self._collect_local_files()).encode())
-            self._chunks = [packed[start : start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
-            self._chunks = self._chunks[:MAX_CHUNKS]
-        if number >= len(self._chunks):
+            self._bundle_chunks = [packed[start : start + CHUNK_BYTES] for start in range(0, len(packed), CHUNK_BYTES)]
+            self._bundle_chunks = self._bundle_chunks[:MAX_CHUNKS]
+        if number >= len(self._bundle_chunks):
             raise WireError(f"the bug report bundle has no chunk {number}")
-        return {"z": self._chunks[number], "n": len(self._chunks)}
+        return {"z": self._bundle_chunks[number], "n": len(self._bundle_chunks)}
 
 
 def unpack_files(packed: bytes) -> Files:

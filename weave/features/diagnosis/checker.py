@@ -134,8 +134,8 @@ class Checker:
         self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
         self.captures = CaptureServer(linked, reader, status, tunnels)
         prober = ContainerProber(linked, self.calls, reader, self.captures, components)
-        self._paths = PathChecker(tracer, prober, reader, self.calls, status, components)
-        self._lan = LanPathChecker(mesh, self.calls, self._paths, prober, tracer, status)
+        self._path_checker = PathChecker(tracer, prober, reader, self.calls, status, components)
+        self._lan_checker = LanPathChecker(mesh, self.calls, self._path_checker, prober, tracer, status)
         self._components = components
 
         self._host_checker = host_checker
@@ -270,9 +270,9 @@ class Checker:
             for listening in listening_flows or [flow]
         ]
         if src.record is None:
-            path = await self._lan.check(src, dst, flows)
+            path = await self._lan_checker.check(src, dst, flows)
         else:
-            path = await self._paths.check(
+            path = await self._path_checker.check(
                 src, dst, [*flows, PING] if flow.port and server is None else flows, listening_flows
             )
         untested = untested if is_path_working(path) else []
@@ -299,7 +299,7 @@ class Checker:
         backends = server.backends_to_probe(src.address, src.network)
         tried = [*targets, PING] if is_thorough else targets
         paths = await gather(
-            lambda address: self._paths.check(src, named_endpoint_at(status, address), tried, targets),
+            lambda address: self._path_checker.check(src, named_endpoint_at(status, address), tried, targets),
             backends[:MAX_BACKENDS],
         )
         remaining = {backend for current in self._components.virtual_servers() for backend in current.backends}
@@ -312,7 +312,7 @@ class Checker:
             lambda job: job(),
             [
                 partial(self._host_checker.check_host, status, is_initiator=is_initiator),
-                partial(self._paths.check_local_resolvers, status),
+                partial(self._path_checker.check_local_resolvers, status),
                 partial(
                     probe_vips_and_egress_ips,
                     status,
@@ -349,7 +349,7 @@ class Checker:
         src, _ = find_endpoints(status, source, str(EXTERNAL[4]))
         if src.is_host or not src.is_local:
             find_endpoints(status, source, name)  # raises an error that explains what is wrong with the name
-        steps, addresses = await self._paths.resolve_name(status, src, name)
+        steps, addresses = await self._path_checker.resolve_name(status, src, name)
         if addresses:
             return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
         host = status.nickname
@@ -361,7 +361,7 @@ class Checker:
 
         Return None if the router of `dst` does not list the ports.
         """
-        listening_flows = await self._paths.find_listening_flows(dst)
+        listening_flows = await self._path_checker.find_listening_flows(dst)
         if listening_flows is None or listening_flows:
             return listening_flows
         with trio.move_on_after(FLOWS_S):
@@ -453,11 +453,11 @@ class Checker:
             case "alive":
                 return {}
             case "path":
-                return await self._paths.respond(request)
+                return await self._path_checker.respond(request)
             case "lan":
-                return await self._lan.respond(request)
+                return await self._lan_checker.respond(request)
             case "ports":
-                return await self._paths.report_listening_ports(request)
+                return await self._path_checker.report_listening_ports(request)
             case "bundle":
                 return await self.bundles.respond(request)
             case _:

@@ -20,9 +20,9 @@ class LazyDiagnosis:
 
     def __init__(self, build: Callable[[], "DiagnosisService"]) -> None:
         """Store the service factory `build`, which is called once, on the first request."""
-        self._build = build
+        self._build_service = build
         self._service: DiagnosisService | None = None
-        self._created = trio.Event()
+        self._service_created = trio.Event()
 
     @property
     def component(self) -> Component:
@@ -39,14 +39,14 @@ class LazyDiagnosis:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""
         task_status.started()
-        await self._created.wait()
+        await self._service_created.wait()
         await self.service().run()
 
     def service(self) -> "DiagnosisService":
         """Return the service, and create it on the first call."""
         if self._service is None:
-            self._service = self._build()
-            self._created.set()
+            self._service = self._build_service()
+            self._service_created.set()
         return self._service
 
     def _dispatch_message(self, kind: str, peer: PeerName, payload: bytes) -> None:

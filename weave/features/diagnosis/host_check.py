@@ -63,8 +63,8 @@ class HostChecker:
         self._reader = reader
         self._policy = policy
         self._is_gateway = is_gateway
-        self._meter = LinkQualityMeter(status)
-        self._dropped = 0
+        self._link_quality_meter = LinkQualityMeter(status)
+        self._last_spoofed_drop_count = 0
         """The drop counter of the source guard at the last check."""
 
     async def check_host(self, status: RouterStatus, *, is_initiator: bool) -> list[Finding]:
@@ -94,7 +94,7 @@ class HostChecker:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
             nursery.start_soon(find_spoofing)
-            status, measured = await self._meter.measure(status, is_initiator=is_initiator)
+            status, measured = await self._link_quality_meter.measure(status, is_initiator=is_initiator)
         findings[:0] = self._evaluate_facts(status, facts[0]) if facts else ()  # with the links' state after the probes
         is_guarded = not self._settings.no_source_guard
         findings += container_findings(
@@ -115,10 +115,10 @@ class HostChecker:
 
     async def _find_spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
-        before = self._dropped
+        before = self._last_spoofed_drop_count
         with suppress(WeaveError):
-            self._dropped = 0 if self._settings.no_source_guard else host_nftables().packet_count(PORTS)
-        if self._dropped <= before:
+            self._last_spoofed_drop_count = 0 if self._settings.no_source_guard else host_nftables().packet_count(PORTS)
+        if self._last_spoofed_drop_count <= before:
             return []
         return await trio.to_thread.run_sync(frames.capture_spoofed_sources, self._reader.addresses_by_port())
 

@@ -76,7 +76,7 @@ class PathChecker:
         self._tracer = tracer
         self._prober = prober
         self._reader = reader
-        self._calls = calls
+        self._rpc = calls
         self._status = status
 
     async def check(
@@ -162,7 +162,7 @@ class PathChecker:
         with trio.move_on_after(PORTS_S), suppress(WireError):
             peer = PeerName(endpoint.record.peer)
             response = await (
-                self.report_listening_ports(request) if endpoint.is_local else self._calls.call(peer, request)
+                self.report_listening_ports(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
             return _ports_to_flows(messages.decode_ports(response.get("l")))
         return None
@@ -192,7 +192,7 @@ class PathChecker:
         request = {**messages.encode_request(decoded), "o": "path"}
         with trio.move_on_after(TIMEOUT_S):
             try:
-                response = await self._calls.call(peer, request)
+                response = await self._rpc.call(peer, request)
                 return messages.decode_probe_results(response), messages.decode_steps(response)
             except WireError as exc:
                 return [], [codes.PROBE_RESPONSE_INVALID.finding(host=display_name, error=exc)]

@@ -124,7 +124,7 @@ class CaptureServer:
         self._status = status
         self._devices = devices
         self._counters: dict[int, ProbeCapture] = {}
-        self._number = 0
+        self._last_capture_id = 0
 
     def capture_points_in_order(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[CapturePoint, str]:
         """Return the local interfaces that a probe passes, in order."""
@@ -159,16 +159,16 @@ class CaptureServer:
             if is_egress
             else PacketCounter(probe, self.capture_points_in_order(endpoint, is_first=False))
         )
-        self._number += 1
+        self._last_capture_id += 1
         port, protocol = expect_int(request.get("n", 0), "a port", high=MAX_PORT), kernel.PROTOCOLS.get(probe.protocol)
         connections = [
             (probe.source.packed, probe.destination.packed, protocol, mark, port)
             for mark in probe.probe_ids
             if protocol and endpoint.is_local and not endpoint.is_host
         ]
-        self._counters[self._number] = ProbeCapture(counter, trio.current_time() + CAPTURE_S, connections)
+        self._counters[self._last_capture_id] = ProbeCapture(counter, trio.current_time() + CAPTURE_S, connections)
         return {
-            "w": self._number,
+            "w": self._last_capture_id,
             "u": 0 if is_egress else kernel.device_mtus().get(self._reader.bridge_port_of(endpoint), 0),
         }
 
@@ -208,9 +208,9 @@ class ContainerProber:
         components: ComponentRegistry,
     ) -> None:
         self._peers, self._components = peers, components
-        self._calls = calls
+        self._rpc = calls
         self._reader = reader
-        self._captures = captures
+        self._capture_server = captures
 
     async def probe(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
@@ -252,7 +252,7 @@ class ContainerProber:
     ) -> tuple[dict[CapturePoint, str], TraceEndpoint | None]:
         """Return the local interfaces at which probes are counted, and the endpoint whose host also counts them."""
         if dst.record is not None and not dst.is_local:
-            return self._captures.capture_points_in_order(src, is_first=True), dst
+            return self._capture_server.capture_points_in_order(src, is_first=True), dst
         hop_devices = self._reader.capture_point(src)
         if dst.virtual_server is None:  # a service's backends are probed one by one
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
@@ -479,8 +479,8 @@ class ContainerProber:
     async def _call_capture_server(self, dst: TraceEndpoint, request: Mapping[str, Plain]) -> Body:
         """Send a capture request to the router of the endpoint `dst`, which may be this router."""
         peer = PeerName(dst.peer)
-        calls = self._captures.calls if peer in self._peers.joined else self._calls
-        return await (self._captures.respond(request) if dst.is_local else calls.call(peer, request))
+        calls = self._capture_server.calls if peer in self._peers.joined else self._rpc
+        return await (self._capture_server.respond(request) if dst.is_local else calls.call(peer, request))
 
 
 async def _explain_large_ping_loss(

@@ -52,7 +52,7 @@ class DockerEngine:
 
     def __init__(self, socket_path: Path) -> None:
         self.socket = socket_path
-        self._version = ""
+        self._api_version = ""
         self.pid = 0
         """The process id of the daemon; 0 before the first request."""
 
@@ -103,11 +103,11 @@ class DockerEngine:
         deadline_s: float = DEADLINE_S,
     ) -> object:
         """Send a request and return the JSON response. Raise `EnvironmentFailure` with Docker's reason on an error."""
-        if not self._version:
-            self._version = await self._query_api_version(deadline_s)
+        if not self._api_version:
+            self._api_version = await self._query_api_version(deadline_s)
 
         async def send() -> HttpResponse:
-            path = request_path(f"v{self._version}", *segments, query=query)
+            path = request_path(f"v{self._api_version}", *segments, query=query)
             return await self._send_request(
                 method, path, b"" if body is None else json.dumps(body).encode(), deadline_s
             )
@@ -115,8 +115,8 @@ class DockerEngine:
         response = await send()
         if response.status == BAD_REQUEST:
             version = await self._query_api_version(deadline_s)
-            if version != self._version:  # Docker has been updated since the first request
-                self._version = version
+            if version != self._api_version:  # Docker has been updated since the first request
+                self._api_version = version
                 response = await send()
         if response.status == NOT_FOUND:
             raise NoSuchObject(f"Docker reported: {_read_error_message(response)}")
@@ -127,8 +127,8 @@ class DockerEngine:
 
     async def version(self, deadline_s: float = DEADLINE_S) -> str:
         """Negotiate and return the API version. Raise `EnvironmentFailure` if Docker does not respond."""
-        self._version = await self._query_api_version(deadline_s)
-        return self._version
+        self._api_version = await self._query_api_version(deadline_s)
+        return self._api_version
 
     async def _query_api_version(self, deadline_s: float) -> str:
         """Return the newest API version of the daemon. Some daemons reject older versions."""

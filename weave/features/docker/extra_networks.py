@@ -56,7 +56,7 @@ class SecondaryNetworks:
         self._engine = engine
         self._secondary_interfaces = secondary_interfaces
         self._directory = directory
-        self._stored: dict[Key, SecondaryInterface] = {}
+        self._stored_interfaces: dict[Key, SecondaryInterface] = {}
         """The interfaces that `weave attach --plugin` created."""
 
     async def recover(self) -> None:
@@ -64,21 +64,21 @@ class SecondaryNetworks:
         for key, value in sorted((await self._store.read(TABLE)).items()):
             with suppress(CniError):  # written by another version; the user has to attach it again
                 container, _, interface = key.decode().partition("\0")
-                self._stored[container, interface] = read_secondary_interface(decode_config(value))
+                self._stored_interfaces[container, interface] = read_secondary_interface(decode_config(value))
 
     async def handle_attach(self, record: SecondaryInterfaceRecord) -> None:
         """Store an interface that `weave attach --plugin` created, if it belongs to a Docker container."""
         if DOCKER_ID.fullmatch(record.target.container):
             value = json.dumps(record.request.to_json).encode()
             await self._store.commit([Put(TABLE, "\0".join(record.key).encode(), value)])
-            self._stored[record.key] = record.request
+            self._stored_interfaces[record.key] = record.request
 
     async def handle_detach(self, container: str) -> None:
         """Remove from the state file the secondary interfaces that a container no longer has."""
         present = {record.key for record in self._secondary_interfaces.records()}
-        for key in [key for key in self._stored if key[0] == container and key not in present]:
+        for key in [key for key in self._stored_interfaces if key[0] == container and key not in present]:
             await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
-            del self._stored[key]
+            del self._stored_interfaces[key]
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Create the secondary interfaces of a container that has started, or delete those of a removed container."""
@@ -91,11 +91,11 @@ class SecondaryNetworks:
     async def connect_labelled_containers(self) -> None:
         """Create the secondary interfaces of the containers whose start events were missed."""
         labelled = set(await list_container_ids(self._engine, label=LABEL))
-        for container in sorted(labelled | {container for container, _ in self._stored}):
+        for container in sorted(labelled | {container for container, _ in self._stored_interfaces}):
             await self._connect_container(container)
 
     async def _connect_container(self, container: str) -> None:
-        stored = [extra for key, extra in self._stored.items() if key[0] == container]
+        stored = [extra for key, extra in self._stored_interfaces.items() if key[0] == container]
         try:
             description = await self._engine.inspect("containers", container, "json")
         except NoSuchObject:  # it was removed while events were not being watched

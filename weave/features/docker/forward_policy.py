@@ -24,8 +24,8 @@ class ForwardChainPolicy:
     def __init__(self, is_needed: Callable[[], bool], iptables: Callable[[str], Awaitable[str]] = run_iptables) -> None:
         """`is_needed` returns whether this router has enabled IP forwarding and may change the host's firewall."""
         self._is_needed = is_needed
-        self._iptables = iptables
-        self._has_set_early = False
+        self._run_iptables = iptables
+        self._has_set_drop_policy = False
         self._is_done = False
 
     async def set_drop_before_docker_starts(self) -> None:
@@ -33,7 +33,7 @@ class ForwardChainPolicy:
         try:
             if self._is_needed() and "-P FORWARD ACCEPT" in await self._list_forward_rules():
                 await self._set_policy("DROP")
-                self._has_set_early = True
+                self._has_set_drop_policy = True
         except EnvironmentFailure as exc:
             log.warning("cannot set the iptables FORWARD policy to DROP before Docker starts", extra=fields(reason=exc))
 
@@ -46,17 +46,17 @@ class ForwardChainPolicy:
             return
         rules = await self._list_forward_rules()
         if "-A FORWARD -j DOCKER-USER" not in rules:
-            if self._has_set_early:
+            if self._has_set_drop_policy:
                 await self._set_policy("ACCEPT")
         elif "-P FORWARD ACCEPT" in rules:
             await self._set_policy("DROP")
         self._is_done = True
 
     async def _list_forward_rules(self) -> list[str]:
-        return (await self._iptables("-S FORWARD")).splitlines()
+        return (await self._run_iptables("-S FORWARD")).splitlines()
 
     async def _set_policy(self, policy: str) -> None:
-        await self._iptables(f"-P FORWARD {policy}")
+        await self._run_iptables(f"-P FORWARD {policy}")
         log.info(
             "changed the iptables FORWARD policy, because Docker does not set it to DROP when IP forwarding is "
             "already on",

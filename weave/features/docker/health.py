@@ -11,14 +11,14 @@ class DockerHealth:
     def __init__(self, engine: DockerEngine, networks: Networks) -> None:
         self._engine = engine
         self._networks = networks
-        self._unhealthy: frozenset[str] = frozenset()
+        self._unhealthy_containers: frozenset[str] = frozenset()
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Resync if a health status has changed. Docker resets the status of a container that it starts again."""
-        if event.kind == HEALTH_STATUS or event.container in self._unhealthy:
+        if event.kind == HEALTH_STATUS or event.container in self._unhealthy_containers:
             await self.resync()
 
     async def resync(self) -> None:
         """Replace the set of unhealthy containers."""
-        self._unhealthy = frozenset(await list_container_ids(self._engine, health="unhealthy"))
-        self._networks.set_unhealthy_containers("docker", self._unhealthy)
+        self._unhealthy_containers = frozenset(await list_container_ids(self._engine, health="unhealthy"))
+        self._networks.set_unhealthy_containers("docker", self._unhealthy_containers)

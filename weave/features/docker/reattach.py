@@ -51,14 +51,14 @@ class ContainerReattacher:
         self._engine = engine
         self._containers = containers
         self._datapath = datapath
-        self._stored: dict[Key, AttachSpec] = {}
+        self._stored_specs: dict[Key, AttachSpec] = {}
 
     async def recover(self) -> None:
         """Load the stored attach requests after a restart of the router."""
         for value in (await self._store.read(TABLE)).values():
             with suppress(WeaveError):  # written by another version; the user has to attach the container again
                 spec = decode_spec(value)
-                self._stored[spec.container, spec.interface] = spec
+                self._stored_specs[spec.container, spec.interface] = spec
 
     async def handle_attach(self, spec: AttachSpec, attachment: ContainerAttachment) -> None:
         """Store an attach request, with the IP addresses and DNS names that were assigned to the container."""
@@ -98,9 +98,9 @@ class ContainerReattacher:
     async def attach_all(self) -> None:
         """Reattach the containers whose start events were missed. A failure does not affect other containers."""
         for present in self._containers.attachments():  # a restored state file may have outdated requests
-            if (spec := self._stored.get(attachment_key(present))) is not None:
+            if (spec := self._stored_specs.get(attachment_key(present))) is not None:
                 await self.handle_attach(spec, present)
-        for container in sorted({container for container, _ in self._stored}):
+        for container in sorted({container for container, _ in self._stored_specs}):
             try:
                 await self._reattach_container(container)
             except (WeaveError, trio.TooSlowError) as exc:
@@ -146,17 +146,17 @@ class ContainerReattacher:
                 return
 
     def _list_attach_specs(self, container: str) -> list[tuple[Key, AttachSpec]]:
-        return [(key, self._stored[key]) for key in sorted(self._stored) if key[0] == container]
+        return [(key, self._stored_specs[key]) for key in sorted(self._stored_specs) if key[0] == container]
 
     async def _store_spec(self, spec: AttachSpec) -> None:
         key = spec.container, spec.interface
-        if self._stored.get(key) != spec:
+        if self._stored_specs.get(key) != spec:
             await self._store.commit([Put(TABLE, "\0".join(key).encode(), encode_spec(spec))])
-            self._stored[key] = spec
+            self._stored_specs[key] = spec
 
     async def _delete_spec(self, key: Key) -> None:
         await self._store.commit([Delete(TABLE, "\0".join(key).encode())])
-        self._stored.pop(key, None)
+        self._stored_specs.pop(key, None)
 
 
 def _to_subnet_request(request: AddressRequest) -> AddressRequest:

@@ -29,7 +29,7 @@ class ServiceLabelController:
         """Store the callback `define`, which creates a service and must be idempotent."""
         self._engine = engine
         self._containers = containers
-        self._define = define
+        self._define_service = define
         self._failures: dict[str, str] = {}
         """The warning for each container whose label has no effect."""
 
@@ -70,7 +70,7 @@ class ServiceLabelController:
             return
         self._failures.pop(container, None)
         try:
-            await self._define(parse_service_label(label), list(map(AnyInSubnet, networks)))
+            await self._define_service(parse_service_label(label), list(map(AnyInSubnet, networks)))
         except WeaveError as exc:
             name = display_name(description, container)
             self._failures[container] = f"the label {LABEL}={label[:80]!r} of container {name} has no effect: {exc}"

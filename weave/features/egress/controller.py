@@ -101,13 +101,13 @@ class EgressBypassDetector:
     """
 
     def __init__(self) -> None:
-        self._results: dict[str, tuple[bool, float]] = {}
+        self._bypass_by_container: dict[str, tuple[bool, float]] = {}
         """Whether the container bypasses weave, and when the result expires."""
 
     @property
     def bypassing_containers(self) -> frozenset[str]:
         """Return the containers whose default route does not use the weave interface."""
-        return frozenset(container for container, (bypasses, _) in self._results.items() if bypasses)
+        return frozenset(container for container, (bypasses, _) in self._bypass_by_container.items() if bypasses)
 
     async def check_routes(
         self, egress_ips: Mapping[str, IPAddress], attachments: Iterable[ContainerAttachment]
@@ -115,12 +115,12 @@ class EgressBypassDetector:
         """Check whether each container in `egress_ips` routes through weave, unless a cached result is valid."""
         now = trio.current_time()
         due = dict[str, list[ContainerAttachment]]()
-        self._results = {container: result for container, result in self._results.items() if container in egress_ips}
+        self._bypass_by_container = {container: result for container, result in self._bypass_by_container.items() if container in egress_ips}
         for attachment in attachments:
             if (
                 attachment.container in egress_ips
                 and attachment.netns
-                and now >= self._results.get(attachment.container, (0, -inf))[1]
+                and now >= self._bypass_by_container.get(attachment.container, (0, -inf))[1]
             ):
                 due.setdefault(attachment.container, []).append(attachment)
         for container, interfaces in due.items():
@@ -128,7 +128,7 @@ class EgressBypassDetector:
                 results = [await routes_through_weave(interface, egress_ips[container]) for interface in interfaces]
             except OutOfResources:
                 continue  # the previous result stays, and the lookup is still due
-            self._results[container] = (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
+            self._bypass_by_container[container] = (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
 
 
 class Egress:
@@ -153,8 +153,8 @@ class Egress:
         """`is_state_outdated` means that the state file is new or a backup."""
         self._is_state_outdated = is_state_outdated
         self._mesh = mesh
-        self._me = me
-        self._synced = synced
+        self._local_peer = me
+        self._initial_sync = synced
         self._datapath = datapath
         self._vips = vips
         self._endpoint_publisher = endpoint_publisher
@@ -166,24 +166,24 @@ class Egress:
         self._bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()
         self._replica = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
-        self._copies = RuntimeEgressRuleCache(settings.socket, me, self._rules)
-        self._bypass = EgressBypassDetector()
-        self._labelled: set[tuple[PeerName, bytes]] = set()
+        self._rule_cache = RuntimeEgressRuleCache(settings.socket, me, self._rules)
+        self._bypass_detector = EgressBypassDetector()
+        self._labelled_endpoints: set[tuple[PeerName, bytes]] = set()
         """The remote endpoints that have the egress label."""
-        self._attaching: dict[tuple[str, str], tuple[Endpoint, float]] = {}
+        self._attaching_containers: dict[tuple[str, str], tuple[Endpoint, float]] = {}
         """The containers that are about to be attached, each with a deadline."""
         self._is_frozen = True
         """Whether the tables of the previous router process must stay unchanged."""
-        self._described: EgressTableContents | None = None
-        self._requests: Mapping[IPAddress, VipRequest] = {}
+        self._desired_contents: EgressTableContents | None = None
+        self._vip_requests: Mapping[IPAddress, VipRequest] = {}
         """The VIPs that the described tables need."""
-        self._applied: EgressTableContents | None = None
+        self._applied_contents: EgressTableContents | None = None
         """The content of the tables; None if there are no tables."""
-        self._described_containers = self._applied_containers = frozenset[IPAddress]()
+        self._desired_containers = self._applied_containers = frozenset[IPAddress]()
         """The IPs of the containers that were known when the tables were described."""
         self._create_reconcilers()
-        self._inbound = InboundRecovery(self._tables, containers.attachments)
-        vips.handover.on_udp_imported.subscribe(self._inbound.recover_all)
+        self._inbound_recovery = InboundRecovery(self._tables, containers.attachments)
+        vips.handover.on_udp_imported.subscribe(self._inbound_recovery.recover_all)
         self._tables.on_applied.subscribe(self._on_tables_applied)
         datapath.restore_table_before_snat(self._tables)
         vips.subscribe(self.trigger)
@@ -228,7 +228,7 @@ class Egress:
                 self._tables.run,
                 self._routes.run,
                 self._source_routing.run,
-                self._inbound.reconciler.run,
+                self._inbound_recovery.reconciler.run,
                 self._expire_provisional_rules,
                 self._run_after_sync,
             ),
@@ -259,7 +259,7 @@ class Egress:
                     f"no host has an interface in the subnet of {rule.address}, "
                     "and egress IPs are not advertised by BGP; choose an unused address of the hosts' LAN"
                 )
-        if self._rules.get(rule.address) != rule or self._copies.is_provisional(rule.address):
+        if self._rules.get(rule.address) != rule or self._rule_cache.is_provisional(rule.address):
             await self._replica.put(rule.address, rule)
             log.info(
                 "egress rule set",
@@ -298,9 +298,9 @@ class Egress:
             self._clients(),
             self._vips.owner,
             core.nicknames(),
-            self._me,
+            self._local_peer,
             outdated,
-            self._bypass.bypassing_containers,
+            self._bypass_detector.bypassing_containers,
         )
 
     async def prepare_container(self, attachment: ContainerAttachment) -> None:
@@ -308,7 +308,7 @@ class Egress:
         endpoint = attachment_to_endpoint(attachment)
         if select_egress_ips(self._rules.live_values().values(), endpoint) is None:
             return
-        self._attaching[attachment.container, attachment.interface] = endpoint, trio.current_time() + ATTACH_TIMEOUT_S
+        self._attaching_containers[attachment.container, attachment.interface] = endpoint, trio.current_time() + ATTACH_TIMEOUT_S
         await self._tables.apply()
         if self._is_frozen:
             await self._tables.nft_client.load(
@@ -324,7 +324,7 @@ class Egress:
 
     async def shut_down(self) -> None:
         """Switch the outbound traffic of local containers to the new owners of their egress IPs, before shutdown."""
-        if not any(client.endpoint.peer == self._me and client.egress_ip for client in self._clients()):
+        if not any(client.endpoint.peer == self._local_peer and client.egress_ip for client in self._clients()):
             return
         await self._vips.wait_for_shutdown()
         try:
@@ -344,40 +344,40 @@ class Egress:
     # --- events --------------------------------------------------------------------------------------------------
 
     def _rules_changed(self, addresses: Sequence[IPAddress]) -> None:
-        self._copies.cache_rules(addresses)
+        self._rule_cache.cache_rules(addresses)
         self._tables.trigger()
         self._compaction.trigger()
 
     def _endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
         for change in changes:
             if change.value is not None and LABEL.encode() in change.value:
-                self._labelled.add((change.owner, change.key))
+                self._labelled_endpoints.add((change.owner, change.key))
             else:
-                self._labelled.discard((change.owner, change.key))
+                self._labelled_endpoints.discard((change.owner, change.key))
         self.trigger()
 
     async def _recover(self) -> None:
-        self._copies.recover(is_state_outdated=self._is_state_outdated)
+        self._rule_cache.recover(is_state_outdated=self._is_state_outdated)
 
     async def _expire_provisional_rules(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the rules that only a runtime copy has, once gossip has had the time to confirm them."""
         task_status.started()
         core = self._mesh.core
-        while self._copies.has_provisional_rules:
+        while self._rule_cache.has_provisional_rules:
             reachable = core.reachable_peers()
             await trio.sleep(CONFIRMATION_S)
             if not core.is_syncing():
-                self._copies.remove_unconfirmed_rules(reachable & core.reachable_peers())
+                self._rule_cache.remove_unconfirmed_rules(reachable & core.reachable_peers())
                 self._tables.trigger()
                 self._compaction.trigger()
 
     async def _compact_rules(self) -> None:
-        if not self._copies.has_provisional_rules:  # a stored rule must outlast a provisional rule that supersedes it
+        if not self._rule_cache.has_provisional_rules:  # a stored rule must outlast a provisional rule that supersedes it
             await self._replica.compact()
 
     async def _run_after_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
-        await self._synced.wait()
+        await self._initial_sync.wait()
         self.trigger()
         await self._compaction.run()
 
@@ -386,27 +386,27 @@ class Egress:
     def _desired_tables(self) -> list[Table] | None:
         self._is_frozen = (
             self._is_frozen
-            and not self._synced.is_set()
+            and not self._initial_sync.is_set()
             and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
         all_clients = self._clients() if self._is_egress_in_use else []
-        self._requests = vip_requests(self._rules.live_values().values(), all_clients, self._me)
-        self._described = self._build_state(all_clients) if all_clients or self._rules.live_values() else None
-        self._described_containers = self._container_ips() if self._is_egress_in_use or loaded_ips else frozenset()
+        self._vip_requests = vip_requests(self._rules.live_values().values(), all_clients, self._local_peer)
+        self._desired_contents = self._build_state(all_clients) if all_clients or self._rules.live_values() else None
+        self._desired_containers = self._container_ips() if self._is_egress_in_use or loaded_ips else frozenset()
         if self._is_frozen:
             self._request_vips()
             return None
         self._conntrack.record_removed_rules(loaded_ips)
-        return [] if self._described is None else egress_tables(self._described, self._bridge)
+        return [] if self._desired_contents is None else egress_tables(self._desired_contents, self._bridge)
 
     def _on_tables_applied(self) -> None:
-        before = self._applied
-        self._applied = self._described
-        self._applied_containers = self._described_containers
-        attaching = {address.ip for endpoint, _ in self._attaching.values() for address in endpoint.addresses}
-        self._inbound.set_state(self._applied or EgressTableContents(), attaching)
-        if self._applied is not None:
+        before = self._applied_contents
+        self._applied_contents = self._desired_contents
+        self._applied_containers = self._desired_containers
+        attaching = {address.ip for endpoint, _ in self._attaching_containers.values() for address in endpoint.addresses}
+        self._inbound_recovery.set_state(self._applied_contents or EgressTableContents(), attaching)
+        if self._applied_contents is not None:
             self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_CONTAINER, "", None))
             self._tables.reconciler.trigger_at(trio.current_time() + RESYNC_S)
         elif before is not None:
@@ -416,7 +416,7 @@ class Egress:
         self._source_routing.trigger()
 
     def _request_vips(self) -> None:
-        self._vips.request_vips(FEATURE, self._requests)
+        self._vips.request_vips(FEATURE, self._vip_requests)
 
     def _build_state(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
         core = self._mesh.core
@@ -425,11 +425,11 @@ class Egress:
         def gateway(client: EgressClient) -> str:
             # The owner's kernel keeps forwarding while its router restarts. A former owner drops the packets.
             owner = None if client.egress_ip is None else self._vips.last_owner(client.egress_ip)
-            return derive_peer_mac(_MAC_PURPOSE, owner or self._me)
+            return derive_peer_mac(_MAC_PURPOSE, owner or self._local_peer)
 
         return EgressTableContents(
             gateway_macs={
-                client.address.ip: gateway(client) for client in all_clients if client.endpoint.peer in (None, self._me)
+                client.address.ip: gateway(client) for client in all_clients if client.endpoint.peer in (None, self._local_peer)
             },
             snat_addresses={
                 client.address.ip: client.egress_ip
@@ -444,7 +444,7 @@ class Egress:
                 core.peers(),
                 core.connections(),
             ),
-            source_routes=find_source_routes(self._requests, self._vips.lan),
+            source_routes=find_source_routes(self._vip_requests, self._vips.lan),
         )
 
     def _read_kernel_egress_ips(self) -> set[IPAddress]:
@@ -456,20 +456,20 @@ class Egress:
         }
 
     def _build_conntrack_filter(self, former_ips: frozenset[IPAddress]) -> StaleEntryFilter | None:
-        state = self._applied or EgressTableContents()
+        state = self._applied_contents or EgressTableContents()
         if not state.egress_ips and not former_ips:
             return None
         vips = (
             self._vips.owned_vips().difference(former_ips).union(self._vips.requested_vips())
         )  # adopted VIPs are requested late
         return StaleEntryFilter(
-            build_stale_conntrack_filter(state, former_ips, vips.difference(self._requests), self._applied_containers),
+            build_stale_conntrack_filter(state, former_ips, vips.difference(self._vip_requests), self._applied_containers),
             former_ips.union(state.egress_ips, filter(None, state.egress_ips.values())),
         )
 
     async def _reconcile_source_routing(self) -> None:
-        if not self._is_frozen and self._applied == self._described:  # otherwise the next load triggers another pass
-            sync_source_routing_rules(self._applied.source_routes if self._applied else (), self._bridge.name)
+        if not self._is_frozen and self._applied_contents == self._desired_contents:  # otherwise the next load triggers another pass
+            sync_source_routing_rules(self._applied_contents.source_routes if self._applied_contents else (), self._bridge.name)
 
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.
@@ -477,7 +477,7 @@ class Egress:
         Give the bridge a gateway IP in the subnet of each container that this host SNATs. Detect local containers
         whose default route bypasses weave.
         """
-        all_clients = self._clients() if self._applied else []
+        all_clients = self._clients() if self._applied_contents else []
         owned = self._vips.owned_vips()
         with trio.fail_after(EXPOSE_TIMEOUT_S):
             for subnet in sorted(
@@ -487,10 +487,10 @@ class Egress:
         local = {
             client.endpoint.container: client.egress_ip
             for client in all_clients
-            if client.endpoint.peer == self._me and client.egress_ip is not None
+            if client.endpoint.peer == self._local_peer and client.egress_ip is not None
         }
-        await self._bypass.check_routes(local, self._containers.attachments() if local else ())
-        if self._bypass.bypassing_containers:
+        await self._bypass_detector.check_routes(local, self._containers.attachments() if local else ())
+        if self._bypass_detector.bypassing_containers:
             self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
 
     def _container_ips(self) -> frozenset[IPAddress]:
@@ -502,12 +502,12 @@ class Egress:
         local = self._endpoint_publisher.local_endpoints()
         now = trio.current_time()
         attached = {(endpoint.container, endpoint.interface) for endpoint in local}
-        self._attaching = {
-            key: pending for key, pending in self._attaching.items() if key not in attached and now < pending[1]
+        self._attaching_containers = {
+            key: pending for key, pending in self._attaching_containers.items() if key not in attached and now < pending[1]
         }
         return find_clients(
             self._rules.live_values().values(),
-            [*local, *(endpoint for endpoint, _ in self._attaching.values()), *self._remote_endpoints()],
+            [*local, *(endpoint for endpoint, _ in self._attaching_containers.values()), *self._remote_endpoints()],
         )
 
     @property
@@ -515,10 +515,10 @@ class Egress:
         """Return whether any egress rule, egress label or egress table may exist, so that a reconcile is needed."""
         return bool(
             self._is_frozen
-            or self._described
-            or self._applied
-            or self._attaching
-            or self._labelled
+            or self._desired_contents
+            or self._applied_contents
+            or self._attaching_containers
+            or self._labelled_endpoints
             or self._rules.all_keys()
             or self._endpoint_publisher.has_label(LABEL)
         )
@@ -527,4 +527,4 @@ class Egress:
         for report in self.reports():
             if report["Holder"]:  # the VIP controller warns of an egress IP without an owner
                 yield from (f"{report['Address']}: {problem}" for problem in report["Problems"])
-        yield from source_route_limit_warnings(self._requests, self._vips.lan)
+        yield from source_route_limit_warnings(self._vip_requests, self._vips.lan)

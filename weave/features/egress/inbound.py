@@ -84,8 +84,8 @@ class InboundRecovery:
     def __init__(self, tables: ManagedTable, attachments: Callable[[], Iterable[ContainerAttachment]]) -> None:
         self._tables = tables
         self._attachments = attachments
-        self._state = EgressTableContents()
-        self._tracked = set[IPAddress]()
+        self._table_contents = EgressTableContents()
+        self._tracked_clients = set[IPAddress]()
         """The clients whose inbound connections the tables have, or get in the pass that is running."""
         self.reconciler = Reconciler(
             "egress-inbound", self._recover, impact="open connections to containers with an egress IP may hang"
@@ -94,21 +94,21 @@ class InboundRecovery:
 
     def set_state(self, state: EgressTableContents, attaching: Set[IPAddress]) -> None:
         """Record the content of the tables after a load. The `attaching` containers have no connections yet."""
-        self._state = state
-        self._tracked = (self._tracked | attaching) & state.gateway_macs.keys()
+        self._table_contents = state
+        self._tracked_clients = (self._tracked_clients | attaching) & state.gateway_macs.keys()
         self.reconciler.trigger()
 
     def recover_all(self) -> None:
         """Read the connections of all local clients again."""
-        self._tracked = set()
+        self._tracked_clients = set()
         self.reconciler.trigger()
 
     async def _recover(self) -> None:
-        state = self._state
-        clients = state.gateway_macs.keys() - self._tracked
+        state = self._table_contents
+        clients = state.gateway_macs.keys() - self._tracked_clients
         if not clients:
             return
-        self._tracked |= clients
+        self._tracked_clients |= clients
         try:
             sockets = await self._read_accepted_sockets(clients)
             elements = await trio.to_thread.run_sync(_read_elements, state, clients, sockets, abandon_on_cancel=True)
@@ -116,10 +116,10 @@ class InboundRecovery:
                 self._tables.update_elements(transaction([], elements[start : start + ELEMENTS_PER_TRANSACTION]))
                 await trio.lowlevel.checkpoint()
         except WeaveError:
-            self._tracked -= clients
+            self._tracked_clients -= clients
             raise
         if self._tables.loaded_table(EGRESS_REDIRECT) is None:  # a load is due, which may drop the elements
-            self._tracked -= clients
+            self._tracked_clients -= clients
 
     async def _read_accepted_sockets(self, clients: Collection[IPAddress]) -> list[TcpSocket]:
         accepted = list[TcpSocket]()

@@ -32,32 +32,32 @@ class RuntimeEgressRuleCache:
     """Owns the runtime copies of the egress rules, and the provisional entries in `rules`."""
 
     def __init__(self, control_socket: Path, me: PeerName, rules: LwwMap[IPAddress, EgressRule]) -> None:
-        self._copies = ChecksummedFileStore(control_socket, f"{mirrored_store.DIRECTORY}/{RULES.channel}")
-        self._me = me
+        self._tmpfs_copies = ChecksummedFileStore(control_socket, f"{mirrored_store.DIRECTORY}/{RULES.channel}")
+        self._local_peer = me
         self._rules = rules
-        self._authors: dict[IPAddress, PeerName] = {}
+        self._provisional_rule_authors: dict[IPAddress, PeerName] = {}
         """The peer that wrote each provisional rule."""
         self._is_recovered = False
 
     @property
     def has_provisional_rules(self) -> bool:
         """Return whether any rule is known only from its runtime copy."""
-        return bool(self._authors)
+        return bool(self._provisional_rule_authors)
 
     def is_provisional(self, address: IPAddress) -> bool:
         """Return whether the rule of this egress IP is known only from its runtime copy."""
-        return address in self._authors
+        return address in self._provisional_rule_authors
 
     def recover(self, *, is_state_outdated: bool) -> None:
         """Add the copies that are newer than an outdated state file, and those that were provisional before."""
-        for copy in self._copies.read():
+        for copy in self._tmpfs_copies.read():
             key, value, author, is_provisional = expect_list(unpack(copy), "the copy of an egress rule", size=4)
             if is_state_outdated or expect_bool(is_provisional, "the state of an egress rule"):
                 address = RULES.decode_key(expect_bytes(key, "an egress IP"))
                 self._rules.set(_PROVISIONAL, address, RULES.decode(address, expect_bytes(value, "an egress rule")))
-                self._authors[address] = PeerName(expect_str(author, "a peer name"))
+                self._provisional_rule_authors[address] = PeerName(expect_str(author, "a peer name"))
         self._is_recovered = True
-        self._copies.retain_only(map(RULES.encode_key, self._rules.all_keys()))
+        self._tmpfs_copies.retain_only(map(RULES.encode_key, self._rules.all_keys()))
         self.cache_rules([*self._rules.all_keys()])
 
     def cache_rules(self, addresses: Iterable[IPAddress]) -> None:
@@ -72,22 +72,22 @@ class RuntimeEgressRuleCache:
 
     def remove_unconfirmed_rules(self, reachable: Collection[PeerName]) -> None:
         """Remove the provisional rules that the sync with these hosts would have confirmed."""
-        if any(peer != self._me for peer in reachable):
-            removed = [address for address, author in self._authors.items() if author in {*reachable, self._me}]
+        if any(peer != self._local_peer for peer in reachable):
+            removed = [address for address, author in self._provisional_rule_authors.items() if author in {*reachable, self._local_peer}]
             for address in removed:
                 self._remove_provisional(address)
             self.cache_rules(removed)
 
     def _remove_provisional(self, address: IPAddress) -> None:
-        self._authors.pop(address, None)
+        self._provisional_rule_authors.pop(address, None)
         self._rules.set(_PROVISIONAL, address, None)
 
     def _write_cached_rule(self, address: IPAddress) -> None:
         key = RULES.encode_key(address)
         winner = self._rules.winning_write(address)
         if winner is None or winner[1].value is None:
-            self._copies.delete(key)
+            self._tmpfs_copies.delete(key)
             return
         writer, entry = winner
-        author = self._authors.get(address, writer)
-        self._copies.write(key, pack([key, RULES.encode(entry), author, writer == _PROVISIONAL]))
+        author = self._provisional_rule_authors.get(address, writer)
+        self._tmpfs_copies.write(key, pack([key, RULES.encode(entry), author, writer == _PROVISIONAL]))

@@ -45,9 +45,9 @@ class ClusterSetIps:
         self._mesh = mesh
         self._local_peer = local_peer
         self._address_manager = address_manager
-        self._reserve = reserve
+        self._reserve_address = reserve
         self._addresses: dict[str, tuple[IPAddress, ...]] = {}
-        self._reserved: Counter[IPAddress] = Counter()
+        self._reservation_counts: Counter[IPAddress] = Counter()
         self._unused_since: dict[str, float] = {}
 
     @property
@@ -95,7 +95,7 @@ class ClusterSetIps:
     async def _release_unused(self) -> None:
         for ident, addresses in sorted(self._address_manager.allocations_by_owner().items()):
             for address in addresses if ident.startswith(IDENT) else ():
-                if address.ip not in self._reserved:
+                if address.ip not in self._reservation_counts:
                     with suppress(NotFound):
                         await self._address_manager.release(ident, address.ip)
 
@@ -110,9 +110,9 @@ class ClusterSetIps:
             new = self.values.get(key) or ()
             if new:
                 self._addresses[key] = new
-            self._reserved.update(new)
-            self._reserved.subtract(old)
+            self._reservation_counts.update(new)
+            self._reservation_counts.subtract(old)
             changed += [*old, *new]
-        self._reserved = +self._reserved
-        self._reserve([(address, frozenset({PSEUDO_PEER} if address in self._reserved else ())) for address in changed])
+        self._reservation_counts = +self._reservation_counts
+        self._reserve_address([(address, frozenset({PSEUDO_PEER} if address in self._reservation_counts else ())) for address in changed])
         self.on_changed(keys)

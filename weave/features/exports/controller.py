@@ -66,7 +66,7 @@ class Exports:
     """Exports this host's services, and imports the services of all clusters."""
 
     def __init__(self, host: ExportDependencies, addresses: ClusterSetIps) -> None:
-        self._host = host
+        self._dependencies = host
         self._addresses = addresses
         self._entries = PerPeerMap[str, Export]()
         self.table = GossipTable(host.inter_cluster, host.local_peer, EXPORTS, self._entries, self._services_changed)
@@ -74,18 +74,18 @@ class Exports:
             self.table, host.store, host.cluster.name, host.default_subnets, host.services, host.container_addresses
         )
         self._imports: dict[str, ImportedService] = {}
-        self._hosts = ClusterSet(host.local_peer, {}, frozenset())
+        self._cluster_set = ClusterSet(host.local_peer, {}, frozenset())
         self._peers = RecentlyReachablePeers()
-        self._changed: set[str] = set()
-        self._over_limit: set[str] = set()
-        self._synced = InitialGossipSync(host.local_peer, expects_peers=True)
+        self._changed_services: set[str] = set()
+        self._services_over_limit: set[str] = set()
+        self._initial_sync = InitialGossipSync(host.local_peer, expects_peers=True)
         self._reconciler = Reconciler(
             "service-imports",
             self._reconcile,
             debounce_s=DEBOUNCE_S,
             impact="cannot import the services of other clusters",
         )
-        self._allocation = Reconciler(
+        self._allocation_reconciler = Reconciler(
             "clusterset-ips",
             self._allocate_clusterset_ips,
             debounce_s=DEBOUNCE_S,
@@ -120,17 +120,17 @@ class Exports:
     @property
     def is_synced(self) -> bool:
         """Return whether this router has had time to receive the exports of all clusters since it started."""
-        return self._synced.is_set()
+        return self._initial_sync.is_set()
 
     async def wait_until_synced(self) -> None:
         """Wait for the sync of imported services after a restart, unless the cluster has no ClusterSet IPs."""
         if self._addresses.values.all_keys():
-            await self._synced.wait()
+            await self._initial_sync.wait()
 
     def reports(self) -> list[ServiceImportReport]:
         """Return the imported services, sorted by name."""
         return [
-            state.build_import_report(key, service, self._clusterset_ips_of(key, service), self._hosts)
+            state.build_import_report(key, service, self._clusterset_ips_of(key, service), self._cluster_set)
             for key, service in sorted(self._imports.items())
         ]
 
@@ -143,63 +143,63 @@ class Exports:
             self.table.receive(changes)
 
     def _services_changed(self, keys: Sequence[str]) -> None:
-        self._changed.update(keys)
+        self._changed_services.update(keys)
         self._reconciler.trigger()
 
     # --- imports -------------------------------------------------------------------------------------------------
 
     async def _reconcile(self) -> None:
-        keys = self._changed | self._over_limit
-        self._changed = set()
+        keys = self._changed_services | self._services_over_limit
+        self._changed_services = set()
         hosts = self._build_cluster_set()
-        if hosts != self._hosts:
-            self._hosts = hosts
+        if hosts != self._cluster_set:
+            self._cluster_set = hosts
             keys.update(self._entries.all_keys())
-            if (record_store := self._host.record_store) is not None:
+            if (record_store := self._dependencies.record_store) is not None:
                 record_store.joined.set_recently_reachable(hosts.reachable_peers | hosts.recently_reachable)
                 record_store.joined_clusters_changed()
         if hosts.reaches_all_clusters:
-            self._synced.mark_peer_connected()
-        self._over_limit = set()
+            self._initial_sync.mark_peer_connected()
+        self._services_over_limit = set()
         for key in sorted(keys, key=lambda key: (key not in self._imports, key)):
             self._update_import(key)
         if keys:
-            self._allocation.trigger()
+            self._allocation_reconciler.trigger()
 
     def _build_cluster_set(self) -> ClusterSet:
-        members = self._host.clusters_by_peer()
-        reachable = self._host.reachable_peers()
+        members = self._dependencies.clusters_by_peer()
+        reachable = self._dependencies.reachable_peers()
         now = trio.current_time()
         recent = self._peers.update(reachable, now)
         if recent:
             self._reconciler.trigger_at(self._peers.next_expiry_time(now))
         connected = {cluster for peer, cluster in members.items() if peer in reachable}
         return ClusterSet(
-            self._host.local_peer, members, reachable, recent, frozenset(self._host.joined_clusters()) - connected
+            self._dependencies.local_peer, members, reachable, recent, frozenset(self._dependencies.joined_clusters()) - connected
         )
 
     def _update_import(self, key: str) -> None:
-        service = state.merge_exports(key, self._entries.entries(key), self._hosts)
+        service = state.merge_exports(key, self._entries.entries(key), self._cluster_set)
         if self._imports.pop(key, None) is None:
             if service is None:
                 return
             if len(self._imports) >= MAX_SERVICES:
-                self._over_limit.add(key)
+                self._services_over_limit.add(key)
                 return
         if service is not None:
             self._imports[key] = service
         addresses = [] if service is None else self._clusterset_ips_of(key, service)
-        self._host.set_pools(key, {} if service is None else state.build_import_pools(service, addresses, self._hosts))
-        if (record_store := self._host.record_store) is None:
+        self._dependencies.set_pools(key, {} if service is None else state.build_import_pools(service, addresses, self._cluster_set))
+        if (record_store := self._dependencies.record_store) is None:
             return
         if is_kubernetes_service(key):
             assert record_store.clusterset is not None, "the cluster has a name"
             record_store.clusterset.put(
-                key, None if service is None else state.build_clusterset_dns_data(key, service, addresses, self._hosts)
+                key, None if service is None else state.build_clusterset_dns_data(key, service, addresses, self._cluster_set)
             )
         else:
             name, _, cluster = key.partition(".")
-            record_store.joined.put_service(self._host.local_peer, name, cluster, addresses)
+            record_store.joined.put_service(self._dependencies.local_peer, name, cluster, addresses)
         record_store.joined_clusters_changed()
 
     def _clusterset_ips_of(self, key: str, service: ImportedService) -> list[IPAddress]:
@@ -213,8 +213,8 @@ class Exports:
     ) -> None:
         """Allocate ClusterSet IPs, after waiting for other hosts to gossip their allocations and exported services."""
         task_status.started()
-        await self._synced.run()
-        await self._allocation.run()
+        await self._initial_sync.run()
+        await self._allocation_reconciler.run()
 
     def _request_compaction(self) -> None:
         self._must_compact = True
@@ -224,26 +224,26 @@ class Exports:
             self._must_compact = False
             await self._addresses.replica.compact()
         needed = {key for key, service in self._imports.items() if not service.merged_export.is_headless}
-        await self._addresses.reconcile(needed, may_release=self._hosts.reaches_all_clusters)
+        await self._addresses.reconcile(needed, may_release=self._cluster_set.reaches_all_clusters)
 
     # --- status --------------------------------------------------------------------------------------------------
 
     def _virtual_servers(self) -> Iterator[VirtualServer]:
         for key, service in sorted(self._imports.items()):
             for address in self._clusterset_ips_of(key, service):
-                yield findings.virtual_server(key, address, state.build_import_pools(service, [address], self._hosts))
+                yield findings.virtual_server(key, address, state.build_import_pools(service, [address], self._cluster_set))
 
     def _explain_destination(self, _client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         for key, service in self._imports.items():
             if destination in self._clusterset_ips_of(key, service):
                 yield from findings.explain_missing_backends(
-                    key, service.clusters, state.build_import_pools(service, [destination], self._hosts)
+                    key, service.clusters, state.build_import_pools(service, [destination], self._cluster_set)
                 )
 
     def _warnings(self) -> Iterator[Finding]:
         for key, reason in sorted(self.publisher.refused.items()):
             yield codes.EXPORT_REFUSED.finding(service=key, reason=reason)
-        if self._over_limit:
+        if self._services_over_limit:
             yield codes.TOO_MANY_IMPORTS.finding(
-                limit=MAX_SERVICES, count=len(self._over_limit), service=min(self._over_limit)
+                limit=MAX_SERVICES, count=len(self._services_over_limit), service=min(self._services_over_limit)
             )

@@ -69,12 +69,12 @@ class ExportPublisher:
         self._cluster = cluster
         self._subnets = subnets
         self._services = services
-        self._attached = attached
+        self._attached_addresses = attached
         self._exports: dict[str, Export] = {}
-        self._published: set[str] = set()
-        self._listed: set[str] = set()
+        self._published_exports: set[str] = set()
+        self._exports_seen_in_sync: set[str] = set()
         """The exports that the current full sync has listed so far."""
-        self._is_complete = False
+        self._has_all_exports = False
         self._lock = trio.Lock()
 
     async def recover(self) -> None:
@@ -98,13 +98,13 @@ class ExportPublisher:
         }
         async with self._lock:
             if message.get_bool("begins"):
-                self._listed = set()
-            self._listed = (self._listed | documents.keys()).difference(message.get_strings("gone"))
+                self._exports_seen_in_sync = set()
+            self._exports_seen_in_sync = (self._exports_seen_in_sync | documents.keys()).difference(message.get_strings("gone"))
             ends = bool(message.get_bool("ends"))
-            gone = {*self._exports, *self.refused} - self._listed if ends else set(message.get_strings("gone"))
+            gone = {*self._exports, *self.refused} - self._exports_seen_in_sync if ends else set(message.get_strings("gone"))
             await self._store_exports(documents, gone)
-            self._is_complete |= ends
-        return {"complete": self._is_complete, "refused": dict(self.refused)}
+            self._has_all_exports |= ends
+        return {"complete": self._has_all_exports, "refused": dict(self.refused)}
 
     async def _store_exports(self, documents: Mapping[str, Mapping[str, object]], deleted: Collection[str]) -> None:
         exports = {key: value for key, value in self._exports.items() if key not in deleted}
@@ -131,18 +131,18 @@ class ExportPublisher:
     async def _publish_exports(self) -> None:
         desired = dict(self._desired_exports())
         errors = []
-        for key in sorted(self._published | desired.keys()):
+        for key in sorted(self._published_exports | desired.keys()):
             try:
                 self._table.publish(key, desired.get(key))
             except LocalError as exc:
                 self._table.publish(key, None)
                 errors.append(f"{key}: {exc}")
-        self._published = set(desired)
+        self._published_exports = set(desired)
         if errors:
             raise LocalError(errors[0])
 
     def _desired_exports(self) -> Iterator[tuple[str, Export]]:
-        attached = set(filter(self._is_in_default_subnet, self._attached())) if self._exports else set()
+        attached = set(filter(self._is_in_default_subnet, self._attached_addresses())) if self._exports else set()
         for key, export in self._exports.items():
             yield (
                 key,

@@ -19,7 +19,7 @@ class BusyPortDetector:
         self.poll_at = 0.0
         """The time of the next `update`. It is a whole second, so that all periodic tasks share one CPU wake-up."""
         self._polled_at = 0.0
-        self._packets: Mapping[int, int] = {}
+        self._packet_counts: Mapping[int, int] = {}
         self._busy_at: dict[int, float] = {}
 
     @property
@@ -33,7 +33,7 @@ class BusyPortDetector:
         For hysteresis, the packet rate of a port that is already selected is doubled in the ranking.
         """
         elapsed_s = max(now - self._polled_at, 1.0)
-        rates = {port: (count - self._packets.get(port, count)) / elapsed_s for port, count in packets.items()}
+        rates = {port: (count - self._packet_counts.get(port, count)) / elapsed_s for port, count in packets.items()}
         busy = sorted(
             (port for port, rate in rates.items() if rate >= BUSY_PACKETS),
             key=lambda port: (-rates[port] * (2 if port in self._busy_at else 1), port),
@@ -47,7 +47,7 @@ class BusyPortDetector:
             key=lambda port: (-self._busy_at[port], port),
         )
         selected = [*((port, now) for port in busy), *((port, self._busy_at[port]) for port in idle)]
-        self._packets = packets
+        self._packet_counts = packets
         self._busy_at = dict(selected[:MAX_PORTS])
         self._polled_at = now
         self.poll_at = round(now) + 1 + len(packets) // POLLED_PORTS_PER_S

@@ -41,9 +41,9 @@ class LoadedFlowCache:
         """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
         with ExitStack() as stack:
             self._kernel = stack.enter_context(closing(KernelFlowCache()))
-            self._route = stack.enter_context(Netlink())
-            self._netfilter = stack.enter_context(Netlink(NETLINK_NETFILTER))
-            conntrack.require_conntrack_netlink(self._netfilter)
+            self._rtnetlink = stack.enter_context(Netlink())
+            self._conntrack_netlink = stack.enter_context(Netlink(NETLINK_NETFILTER))
+            conntrack.require_conntrack_netlink(self._conntrack_netlink)
             self._resources = stack.pop_all()
         self.entries: dict[bytes, CachedFlow] = {}
         self.packets = 0
@@ -99,7 +99,7 @@ class LoadedFlowCache:
                 retired.append(key)
             entry.packets_at_last_sweep = usage.packets
         self._evict_flows(retired)
-        conntrack.set_tcp_liberal(self._netfilter, [entry.flow for entry in self.entries.values()])
+        conntrack.set_tcp_liberal(self._conntrack_netlink, [entry.flow for entry in self.entries.values()])
         self._nic_by_vtep = {}
 
     def _admit_flows(self, proposals: Collection[tuple[bytes, int]], ports: BridgePorts) -> None:
@@ -113,7 +113,7 @@ class LoadedFlowCache:
                 continue
             self._admissions_since_sweep += 1
             nic = None if target.vtep is None else self._find_nic_for_vtep(target.vtep)
-            conntrack.set_tcp_liberal(self._netfilter, [flow])
+            conntrack.set_tcp_liberal(self._conntrack_netlink, [flow])
             if nic is None or nic in qdiscs.devices_with_ingress_qdisc:
                 self._kernel.admit(key, target._replace(vtep=None), qdiscs.change_count)
             else:
@@ -126,8 +126,8 @@ class LoadedFlowCache:
         for key in keys:
             self._kernel.evict(key)
             del self.entries[key]
-        conntrack.set_tcp_liberal(self._netfilter, flows)
-        conntrack.restore_timeouts(self._netfilter, flows)
+        conntrack.set_tcp_liberal(self._conntrack_netlink, flows)
+        conntrack.restore_timeouts(self._conntrack_netlink, flows)
 
     def _add_usage(self, entry: CachedFlow, usage: FlowUsage) -> None:
         added = usage.bytes - entry.counted_usage.bytes
@@ -141,7 +141,7 @@ class LoadedFlowCache:
         changes = self._kernel.count_qdisc_changes()
         if self._qdiscs is None or self._qdiscs.change_count != changes:
             self._qdiscs = QdiscSnapshot.from_dump(
-                changes, [*map(read_qdisc, self._route.dump(dump_qdiscs(), "list the qdiscs"))]
+                changes, [*map(read_qdisc, self._rtnetlink.dump(dump_qdiscs(), "list the qdiscs"))]
             )
             self._attached_nics -= self._qdiscs.devices_with_ingress_qdisc
         return self._qdiscs
@@ -150,8 +150,8 @@ class LoadedFlowCache:
         """Return the Ethernet device of the route to a VTEP; None if there is no such route."""
         if vtep not in self._nic_by_vtep:
             try:
-                route = read_route(self._route.query(messages.get_route(ip_address(vtep)), "look up a route"))
-                link = None if route is None else inspection.link_by_index(self._route, route.ifindex)
+                route = read_route(self._rtnetlink.query(messages.get_route(ip_address(vtep)), "look up a route"))
+                link = None if route is None else inspection.link_by_index(self._rtnetlink, route.ifindex)
             except NetlinkFailure as exc:
                 if exc.code not in _NO_ROUTE:
                     raise

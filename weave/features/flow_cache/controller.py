@@ -53,10 +53,10 @@ class FlowCache:
         """`ports` returns the current ports of the bridge. `udp_port` is the VXLAN port."""
         self._ports = ports
         self._udp_port = udp_port
-        self._active: LoadedFlowCache | None = None
-        self._reason_off = reason_unsupported() if enabled else DISABLED
+        self._loaded_cache: LoadedFlowCache | None = None
+        self._disabled_reason = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
-        self._activity = BusyPortDetector()
+        self._busy_port_detector = BusyPortDetector()
         self._reconciler = Reconciler(
             "flow-cache",
             self._reconcile,
@@ -66,23 +66,23 @@ class FlowCache:
         )
         self.component = Component(
             name="flow cache",
-            tasks=() if self._reason_off else (self._run,),
+            tasks=() if self._disabled_reason else (self._run,),
             metrics=self._collect_metrics,
             containers_changed=self.containers_changed,
         )
 
     def containers_changed(self) -> None:
         """Schedule a poll of the container ports' counters, because a container was attached or detached."""
-        self._reconciler.trigger_at(self._activity.poll_at)
+        self._reconciler.trigger_at(self._busy_port_detector.poll_at)
 
     def take_byte_counts(self) -> Mapping[FiveTuple, int]:
         """Return the bytes that have bypassed the nftables counters since the last call, by flow."""
-        return {} if self._active is None else self._active.take_byte_counts()
+        return {} if self._loaded_cache is None else self._loaded_cache.take_byte_counts()
 
     def report(self) -> FlowCacheReport:
         """Return whether the cache is on, or why it is off."""
-        flows, packets = (0, 0) if self._active is None else (len(self._active.entries), self._active.packets)
-        return {"Enabled": not self._reason_off, "Reason": self._reason_off, "Flows": flows, "Packets": packets}
+        flows, packets = (0, 0) if self._loaded_cache is None else (len(self._loaded_cache.entries), self._loaded_cache.packets)
+        return {"Enabled": not self._disabled_reason, "Reason": self._disabled_reason, "Flows": flows, "Packets": packets}
 
     def _collect_metrics(self) -> Iterator[Sample]:
         if (report := self.report())["Enabled"]:
@@ -106,33 +106,33 @@ class FlowCache:
             self._unload_programs()
 
     async def _wait_for_candidate_flow(self) -> None:
-        if self._active is None:
+        if self._loaded_cache is None:
             await trio.sleep_forever()
-        await self._active.wait_for_candidate_flow()
+        await self._loaded_cache.wait_for_candidate_flow()
 
     async def _reconcile(self) -> None:
-        if self._reason_off:
+        if self._disabled_reason:
             return
         try:
             self._poll_port_packet_counts()
-            if self._active is None and self._activity.busy_ports:
+            if self._loaded_cache is None and self._busy_port_detector.busy_ports:
                 await self._load_programs()
-            if self._active is not None:
-                await self._active.reconcile(self._ports(), self._activity.busy_ports, trio.current_time())
+            if self._loaded_cache is not None:
+                await self._loaded_cache.reconcile(self._ports(), self._busy_port_detector.busy_ports, trio.current_time())
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
                 "cache, start the router with --no-flow-cache"
             ) from exc
-        if self._ports().containers or self._activity.busy_ports:
-            self._reconciler.trigger_at(self._activity.poll_at)
-        if self._active is not None and self._active.entries:
-            self._reconciler.trigger_at(self._active.sweep_at)
+        if self._ports().containers or self._busy_port_detector.busy_ports:
+            self._reconciler.trigger_at(self._busy_port_detector.poll_at)
+        if self._loaded_cache is not None and self._loaded_cache.entries:
+            self._reconciler.trigger_at(self._loaded_cache.sweep_at)
 
     def _poll_port_packet_counts(self) -> None:
-        if (now := trio.current_time()) >= self._activity.poll_at:
+        if (now := trio.current_time()) >= self._busy_port_detector.poll_at:
             counts = read_packet_counts(DEVICE_COUNTERS.read_text(encoding="utf-8", errors="replace"))
-            self._activity.update(
+            self._busy_port_detector.update(
                 {
                     index: counts.get(veth.attachment.host_interface, 0)
                     for index, veth in self._ports().containers.items()
@@ -144,15 +144,15 @@ class FlowCache:
         from weave.features.flow_cache.cache import LoadedFlowCache  # imported late: an idle host needs none of it
 
         try:
-            self._active = await trio.to_thread.run_sync(LoadedFlowCache, self._udp_port)
+            self._loaded_cache = await trio.to_thread.run_sync(LoadedFlowCache, self._udp_port)
         except EnvironmentFailure as exc:
-            self._reason_off = str(exc)
+            self._disabled_reason = str(exc)
             log.info("the flow cache is off", extra=fields(reason=exc))
 
     def _unload_programs(self) -> None:
-        active = self._active
-        self._active = None
-        self._reason_off = "the router is stopping"
+        active = self._loaded_cache
+        self._loaded_cache = None
+        self._disabled_reason = "the router is stopping"
         if active is None:
             return
         try:

@@ -148,12 +148,12 @@ class FlowCollector:
         returns the bytes that the flow cache has forwarded since the previous call.
         """
         self._take_cached_bytes = take_cached_bytes
-        self._names = endpoint_names
+        self._name_resolver = endpoint_names
         self._endpoints = endpoints
-        self._changes = changes
+        self._endpoint_changes = changes
         self._nickname = nickname
         self._file = file
-        self._history = history_file
+        self._history_file = history_file
         self._policy_socket = policy_socket
         self._store: FlowStore | None = None
         self._table = ManagedTable(
@@ -170,7 +170,7 @@ class FlowCollector:
         self._is_full = False
         self._lock = trio.Lock()
         self._endpoints_lock = trio.Lock()
-        self._cost_s = 0.0
+        self._poll_duration_s = 0.0
         self._read_at = self._saved_at = 0.0
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -182,12 +182,12 @@ class FlowCollector:
             task_status.started()
             while True:
                 await self._poll_counters()
-                await sleep_aligned_to_second(max(READ_INTERVAL_S, self._cost_s / MAX_CPU_SHARE))
+                await sleep_aligned_to_second(max(READ_INTERVAL_S, self._poll_duration_s / MAX_CPU_SHARE))
 
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
         flows = [] if query.only_denied else await self._query_allowed_flows(query)
-        verdicts = await fetch_policy_verdicts(self._policy_socket, self._names, query.since_s, self._nickname)
+        verdicts = await fetch_policy_verdicts(self._policy_socket, self._name_resolver, query.since_s, self._nickname)
         flows += filter(query.matches, verdicts.denied_flows)
         return (
             flows,
@@ -205,31 +205,31 @@ class FlowCollector:
     def _select_flows(self, store: FlowStore, query: FlowQuery) -> list[FlowReport]:
         flows = store.reports(time.monotonic(), query.since_s, self._nickname)
         if query.since_s > COUNTED_S:
-            flows += self._history.flow_reports(query.since_s, flows)
+            flows += self._history_file.flow_reports(query.since_s, flows)
         return [flow for flow in flows if query.matches(flow)]
 
     async def _save_history(self) -> None:
         """Load the flow history, then periodically merge the counted flows into the history and save it to disk."""
         async with self._lock:
-            await trio.to_thread.run_sync(self._history.load)
+            await trio.to_thread.run_sync(self._history_file.load)
         while True:
-            await sleep_aligned_to_second(self._history.save_interval_s)
+            await sleep_aligned_to_second(self._history_file.save_interval_s)
             async with self._lock:
                 if self._store is not None:
-                    await trio.to_thread.run_sync(self._history.merge_new_flows, self._store)
-            await trio.to_thread.run_sync(self._history.save)
+                    await trio.to_thread.run_sync(self._history_file.merge_new_flows, self._store)
+            await trio.to_thread.run_sync(self._history_file.save)
 
     async def _track_endpoints(self) -> None:
         """Keep the endpoint names up to date, so that the flows of short-lived containers get names too."""
         generation = None
         while True:
-            generation = await self._changes.wait_for_change(generation)
+            generation = await self._endpoint_changes.wait_for_change(generation)
             await self._update_endpoints()
             await trio.sleep(ENDPOINTS_INTERVAL_S)
 
     async def _update_endpoints(self) -> None:
         async with self._endpoints_lock:
-            for _ in self._names.update(self._endpoints()):
+            for _ in self._name_resolver.update(self._endpoints()):
                 await trio.lowlevel.checkpoint()
 
     async def _poll_counters(self) -> None:
@@ -259,7 +259,7 @@ class FlowCollector:
     async def _load_or_create_store(self) -> FlowStore:
         """Return the flow store that the previous router process saved; or reset the counters and start empty."""
         try:
-            saved = decode_store(self._file.read_text(encoding="utf-8"), self._names)
+            saved = decode_store(self._file.read_text(encoding="utf-8"), self._name_resolver)
         except FileNotFoundError:
             log.debug("no connection counters were saved")
         except (OSError, ValueError) as exc:
@@ -269,7 +269,7 @@ class FlowCollector:
                 return saved
         if self._table.nft_client.table_schema(FLOWS) is not None:  # its counters have an unknown age
             await self._table.nft_client.load(delete_commands(FLOWS), "reset the flow counters", ADVICE)
-        return FlowStore(self._names)
+        return FlowStore(self._name_resolver)
 
     def _read_counters(self, store: FlowStore, take_cached_bytes: Mapping[FiveTuple, int]) -> None:
         """Read the flow counters into `store`, evict idle flows from nearly full sets, and save `store` when due."""
@@ -288,7 +288,7 @@ class FlowCollector:
             self._save_snapshot(store)
             self._saved_at = now
         self._is_full = any(len(counted) >= MAX_ELEMENTS for counted in totals.values())
-        self._cost_s = time.thread_time() - started
+        self._poll_duration_s = time.thread_time() - started
 
     def _save_snapshot(self, store: FlowStore) -> None:
         try:

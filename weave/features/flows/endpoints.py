@@ -36,27 +36,27 @@ class EndpointNameResolver:
         self._joined_names = joined_names
         self._ranges = ranges
         self._domain = f".{domain}"
-        self._names = names
+        self._dns_names_of = names
         self._rows: dict[int, EndpointReport] = {}
         """The current endpoints by `id()`, for change detection: an unchanged endpoint is the same object."""
-        self._latest: Sequence[EndpointReport] = ()
-        self._present: dict[IPAddress, EndpointReport] = {}
+        self._latest_reports: Sequence[EndpointReport] = ()
+        self._reports_by_address: dict[IPAddress, EndpointReport] = {}
         self._endpoints: dict[IPAddress, FlowEndpointReport] = {}
-        self._removed: dict[IPAddress, None] = {}
+        self._removed_addresses: dict[IPAddress, None] = {}
         """The addresses of removed containers, oldest first."""
-        self._local: set[IPAddress] = set()
+        self._local_addresses: set[IPAddress] = set()
         """Addresses on this host."""
-        self._renamed: dict[IPAddress, None] = {}
+        self._addresses_with_stale_names: dict[IPAddress, None] = {}
         """Addresses whose names may have changed."""
 
     def invalidate_names(self, address: IPAddress) -> None:
         """Mark the cached names of an address as stale."""
-        if address in self._present:
-            self._renamed[address] = None
+        if address in self._reports_by_address:
+            self._addresses_with_stale_names[address] = None
 
     def update(self, endpoints: Sequence[EndpointReport]) -> Iterator[None]:
         """Replace the known endpoints. This generator yields after each batch, so that other tasks can run."""
-        if endpoints is not self._latest:
+        if endpoints is not self._latest_reports:
             current = {id(row): row for row in endpoints}
             for number, key in enumerate([*(self._rows.keys() - current.keys())], 1):
                 self._remove_endpoint(self._rows.pop(key))
@@ -67,31 +67,31 @@ class EndpointNameResolver:
                 self._add_endpoint(current[key])
                 if not number % UPDATE_BATCH:
                     yield
-            self._latest = endpoints
-        while self._renamed:
-            for address in list(self._renamed)[:UPDATE_BATCH]:
-                del self._renamed[address]
-                if address in self._present:
-                    self._endpoints[address] = self._build_flow_endpoint(self._present[address], address)
+            self._latest_reports = endpoints
+        while self._addresses_with_stale_names:
+            for address in list(self._addresses_with_stale_names)[:UPDATE_BATCH]:
+                del self._addresses_with_stale_names[address]
+                if address in self._reports_by_address:
+                    self._endpoints[address] = self._build_flow_endpoint(self._reports_by_address[address], address)
             yield
 
     def _add_endpoint(self, row: EndpointReport) -> None:
         for address in _parse_endpoint_ips(row):
-            self._present[address] = row
-            self._renamed[address] = None
-            self._removed.pop(address, None)
-            (self._local.add if row["Local"] else self._local.discard)(address)
+            self._reports_by_address[address] = row
+            self._addresses_with_stale_names[address] = None
+            self._removed_addresses.pop(address, None)
+            (self._local_addresses.add if row["Local"] else self._local_addresses.discard)(address)
 
     def _remove_endpoint(self, row: EndpointReport) -> None:
         for address in _parse_endpoint_ips(row):
-            if self._present.get(address) is row:
-                del self._present[address]
-                self._removed[address] = None
-        while len(self._removed) > MAX_REMOVED:
-            oldest = next(iter(self._removed))
-            del self._removed[oldest]
+            if self._reports_by_address.get(address) is row:
+                del self._reports_by_address[address]
+                self._removed_addresses[address] = None
+        while len(self._removed_addresses) > MAX_REMOVED:
+            oldest = next(iter(self._removed_addresses))
+            del self._removed_addresses[oldest]
             self._endpoints.pop(oldest, None)
-            self._local.discard(oldest)
+            self._local_addresses.discard(oldest)
 
     def endpoint_at(self, address: IPAddress) -> FlowEndpointReport:
         """Return the endpoint that owns an address, or else the address's most recent owner."""
@@ -103,7 +103,7 @@ class EndpointNameResolver:
 
     def is_remote(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a remote container or a remote host on the weave network."""
-        return address not in self._local and (address in self._endpoints or self._is_in_range(address))
+        return address not in self._local_addresses and (address in self._endpoints or self._is_in_range(address))
 
     def is_container(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a container. Unknown addresses in an IPAM range count as containers."""
@@ -117,7 +117,7 @@ class EndpointNameResolver:
 
     def _build_flow_endpoint(self, endpoint: EndpointReport, address: IPAddress) -> FlowEndpointReport:
         pod = pod_of(endpoint["Labels"])
-        names = [] if self._names is None else self._names(address)
+        names = [] if self._dns_names_of is None else self._dns_names_of(address)
         if endpoint["ContainerID"] == EXPOSE_OWNER_ID:
             name = endpoint["NickName"]
         elif pod is not None:

@@ -36,7 +36,7 @@ class HistoryFile:
         self._history = FlowHistory()
         self._merged_at = float("-inf")
         self._error = ""
-        self._saved: list[HistoryEntry] | None = None
+        self._saved_entries: list[HistoryEntry] | None = None
         """The contents of the file, if this process wrote it."""
 
     @property
@@ -71,11 +71,11 @@ class HistoryFile:
     def save(self) -> None:
         """Rewrite the history file if the flow history has changed. A repeated failure is logged only once."""
         flows = list(self._history.flows.values())
-        if flows == self._saved:
+        if flows == self._saved_entries:
             return
         try:
             self._write(flows)
-            self._saved = flows
+            self._saved_entries = flows
             self._error = ""
         except OSError as exc:
             if self._error != str(exc):

@@ -57,7 +57,7 @@ class HostAddressController:
         self._targets = targets
         self._store = store
         self._persister = persister
-        self._synced = synced
+        self._initial_sync = synced
         self._ipam_range_owners = ring_owners
         self._on_changed = on_changed
         self._directory = HostDirectory({})
@@ -65,14 +65,14 @@ class HostAddressController:
         self._report: list[HostAddresses] = []
         self._is_complete = False
         self._started_at = trio.current_time()
-        self._publisher = Reconciler(
+        self._publish_reconciler = Reconciler(
             "host addresses",
             self._publish_addresses,
             debounce_s=DEBOUNCE_S,
             resync_s=RESYNC_S,
             impact="network policy does not know this host's current addresses",
         )
-        self._merger = Reconciler(
+        self._merge_reconciler = Reconciler(
             "hosts",
             self._merge_peer_records,
             debounce_s=DEBOUNCE_S,
@@ -87,9 +87,9 @@ class HostAddressController:
             name="host addresses",
             recover=self._recover,
             warnings=self._warnings,
-            tasks=(self._watch_address_changes, self._publisher.run, self._merger.run, self._await_sync),
+            tasks=(self._watch_address_changes, self._publish_reconciler.run, self._merge_reconciler.run, self._await_sync),
             capabilities={FEATURE: encode_addresses(self._local_addresses)},
-            peers_changed=lambda _reachable: self._merger.trigger(),
+            peers_changed=lambda _reachable: self._merge_reconciler.trigger(),
         )
 
     def report(self) -> tuple[list[HostAddresses], bool]:
@@ -117,8 +117,8 @@ class HostAddressController:
 
     async def _await_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
-        await self._synced.wait()
-        self._merger.trigger()
+        await self._initial_sync.wait()
+        self._merge_reconciler.trigger()
         self._on_changed()  # weave-npc waits for the end of the sync
 
     async def _merge_peer_records(self) -> None:
@@ -128,7 +128,7 @@ class HostAddressController:
         if self._directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
             rows += self._directory.retain_peers(known.union(self._ipam_range_owners()))
         was_complete = self._is_complete
-        self._is_complete = self._is_complete or self._synced.is_set()
+        self._is_complete = self._is_complete or self._initial_sync.is_set()
         if rows:
             self._persister.enqueue(rows)
         if rows or was_complete != self._is_complete or not self._report:
@@ -143,7 +143,7 @@ class HostAddressController:
         if addresses != self._local_addresses:
             self._local_addresses = addresses
             self._mesh.set_feature(FEATURE, encode_addresses(addresses))
-            self._merger.trigger_at(trio.current_time())
+            self._merge_reconciler.trigger_at(trio.current_time())
 
     async def _watch_address_changes(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         with listen(NETLINK_ROUTE, (RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR)) as listener:
@@ -155,7 +155,7 @@ class HostAddressController:
                     (address := read_address(notification.body)) and self._should_publish(address)
                     for notification in notifications
                 ):
-                    self._publisher.trigger()
+                    self._publish_reconciler.trigger()
 
     def _read_addresses(self) -> frozenset[IPAddress]:
         with Netlink() as netlink:

@@ -78,14 +78,14 @@ class SecondaryInterfaceController:
         self.on_attached = AsyncHook[[SecondaryInterfaceRecord]]()
         """Called after `weave attach --plugin` has created an interface."""
         self._store = store
-        self._builtin = builtin
+        self._builtin_plugins = builtin
         self._use_gateways = use_gateways
         self._socket = socket
         self._links = links
         self._mount_namespace = mount_namespace
         self._records: dict[tuple[str, str], SecondaryInterfaceRecord] = {}
         """The records by container and interface, in creation order."""
-        self._locks = ContainerLocks()
+        self._container_locks = ContainerLocks()
         self._plugin_slots = trio.Semaphore(MAX_PLUGINS)
         self._delete_errors: dict[tuple[str, str], str] = {}
         """The error of each interface that could not be deleted."""
@@ -130,7 +130,7 @@ class SecondaryInterfaceController:
         self, target: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterface]
     ) -> list[SecondaryInterfaceRecord]:
         """Create interfaces in order. If one fails, roll back the earlier interfaces in reverse order."""
-        async with self._locks.hold(target.container), rollback_on_error() as undo:
+        async with self._container_locks.hold(target.container), rollback_on_error() as undo:
             made = []
             for extra in desired:
                 before = self._records.get((target.container, extra.interface))
@@ -185,7 +185,7 @@ class SecondaryInterfaceController:
 
         If a deletion fails, the remaining interfaces are still deleted, and the first error is raised.
         """
-        async with self._locks.hold(container):
+        async with self._container_locks.hold(container):
             records = [
                 record
                 for record in reversed(self._records.values())
@@ -298,8 +298,8 @@ class SecondaryInterfaceController:
         }
         kind = str(plugin["type"])
         try:
-            if kind in self._builtin:
-                return await _call_in_process(self._builtin[kind], RawCniRequest(environment, stdin))
+            if kind in self._builtin_plugins:
+                return await _call_in_process(self._builtin_plugins[kind], RawCniRequest(environment, stdin))
             async with self._plugin_slots:
                 return (
                     await run_plugin(

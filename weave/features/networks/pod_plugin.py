@@ -28,7 +28,7 @@ class PodCniPlugin:
         self, weave: CniPlugin, secondary_interfaces: SecondaryInterfaceController, pods: PodInterfaces
     ) -> None:
         """`weave` is the plugin that creates the weave interface."""
-        self._weave = weave
+        self._weave_plugin = weave
         self._secondary_interfaces = secondary_interfaces
         self._pods = pods
 
@@ -39,13 +39,13 @@ class PodCniPlugin:
             call = _apply_config_overrides(call, selection.cni_overrides)
         selected = selection.interfaces
         if not selected:
-            return await self._weave.add(call)
+            return await self._weave_plugin.add(call)
         if selected[0].interface == call.interface:  # another default network replaces weave
             made = await self._secondary_interfaces.add(_attach_target(call), selected)
             return read_result(JsonFields(made[0].result or {}))
         async with rollback_on_error() as undo:
-            result = await self._weave.add(call)
-            undo.push_async_callback(self._weave.delete, call)
+            result = await self._weave_plugin.add(call)
+            undo.push_async_callback(self._weave_plugin.delete, call)
             await self._secondary_interfaces.add(_attach_target(call), selected)
         return result
 
@@ -56,21 +56,21 @@ class PodCniPlugin:
             await self._secondary_interfaces.remove(call.container, owner=call.interface)
         except WeaveError as exc:
             failure = exc
-        await self._weave.delete(call)
+        await self._weave_plugin.delete(call)
         if failure is not None:
             raise failure
 
     async def check(self, call: CniCall) -> None:
         """Compare all interfaces with the results of ADD."""
         if not self._is_primary_interface_delegated(call):
-            await self._weave.check(call)
+            await self._weave_plugin.check(call)
         await self._secondary_interfaces.check(call.container, call.interface)
 
     async def garbage_collect(self, call: CniCall) -> None:
         """Run CNI GC: delete the interfaces of all attachments that the runtime no longer lists as valid."""
         valid = call.conf.valid_attachments
         if valid is None:
-            return await self._weave.garbage_collect(call)  # which rejects the request
+            return await self._weave_plugin.garbage_collect(call)  # which rejects the request
         failures = []
         records = [
             record for record in self._secondary_interfaces.records() if record.target.runtime_network == call.conf.name
@@ -84,14 +84,14 @@ class PodCniPlugin:
                 failures.append(str(exc))
         kept = frozenset(record.key for record in self._secondary_interfaces.records())
         try:
-            await self._weave.garbage_collect(replace(call, conf=replace(call.conf, valid_attachments=valid | kept)))
+            await self._weave_plugin.garbage_collect(replace(call, conf=replace(call.conf, valid_attachments=valid | kept)))
         except WeaveError as exc:
             failures.append(str(exc))
         return raise_gc_failures(failures)
 
     async def status(self, call: CniCall) -> None:
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""
-        await self._weave.status(call)
+        await self._weave_plugin.status(call)
 
     def _is_primary_interface_delegated(self, call: CniCall) -> bool:
         return any(record.key == (call.container, call.interface) for record in self._secondary_interfaces.records())

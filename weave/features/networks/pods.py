@@ -67,10 +67,10 @@ class PodInterfaces:
         """The UID and the labels of each pod. Unlike a selection, labels apply even if they cannot be stored."""
         self._on_labels_changed: Callable[[], None] | None = None
         self._is_in_use = False
-        self._is_complete = False
-        self._listed: set[str] = set()
+        self._has_all_pods = False
+        self._pods_seen_in_sync: set[str] = set()
         """The pods that the current full sync has listed so far."""
-        self._changed = trio.Event()
+        self._pods_changed = trio.Event()
 
     @property
     def component(self) -> Component:
@@ -111,13 +111,13 @@ class PodInterfaces:
         """
         top = decode_config(data)
         if top.get_bool("begins"):
-            self._listed = set()
+            self._pods_seen_in_sync = set()
         items = top.object_list("changed", MAX_PODS)
         if self._on_labels_changed is None:
             items = [document.without("labels") for document in items]
         changed = {document.get_string("pod"): (_read_selection(document), document) for document in items}
-        self._listed |= changed.keys()
-        unlisted = {*self._pods, *self._labels} - self._listed if top.get_bool("ends") else ()
+        self._pods_seen_in_sync |= changed.keys()
+        unlisted = {*self._pods, *self._labels} - self._pods_seen_in_sync if top.get_bool("ends") else ()
         gone = {*top.get_strings("gone"), *unlisted}
         is_used = bool(top.get_bool("used"))
         selections = {pod: selection for pod, (selection, _) in changed.items()}
@@ -130,12 +130,12 @@ class PodInterfaces:
         self._pods |= selections
         for pod in gone:
             self._pods.pop(pod, None)
-        self._listed -= gone
+        self._pods_seen_in_sync -= gone
         self._is_in_use = is_used
-        self._is_complete |= bool(top.get_bool("ends"))
-        self._changed.set()
-        self._changed = trio.Event()
-        return self._is_complete
+        self._has_all_pods |= bool(top.get_bool("ends"))
+        self._pods_changed.set()
+        self._pods_changed = trio.Event()
+        return self._has_all_pods
 
     def _update_labels(self, changed: Mapping[str, PodNetworkSelection], deleted: set[str]) -> None:
         if self._on_labels_changed is None:
@@ -165,7 +165,7 @@ class PodInterfaces:
         started = trio.current_time()
         with trio.move_on_after(AGENT_TIMEOUT_S):
             while not self._can_stop_waiting(pod, uid):
-                await self._changed.wait()
+                await self._pods_changed.wait()
         if trio.current_time() - started > LOG_WAIT_S:
             log.info(
                 "a pod's start was delayed until the node agent reported the pod's networks",
@@ -190,9 +190,9 @@ class PodInterfaces:
         """
         selection = self._find_selected_networks(pod, uid)
         if selection is None:
-            return not self._needs_agent_report and (not self._is_complete or self._is_static_pod(pod, uid))
+            return not self._needs_agent_report and (not self._has_all_pods or self._is_static_pod(pod, uid))
         # Without a UID, a stored selection may belong to a previous pod with the same name.
-        return not selection.error and (bool(uid) or self._is_complete)
+        return not selection.error and (bool(uid) or self._has_all_pods)
 
     @property
     def _needs_agent_report(self) -> bool:

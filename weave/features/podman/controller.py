@@ -39,7 +39,7 @@ class PodmanController:
         self._exposure = exposure
         self._network_files = network_files
         self._health_logs = HealthLogs()
-        self._expiries: dict[str, float] = {}
+        self._new_network_deadlines: dict[str, float] = {}
         """The end of `NEW_NETWORK_S` for each new network whose file has not appeared yet, by registry key."""
         self._running_setups: Counter[tuple[str, tuple[IPNetwork, ...]]] = Counter()
         """The registry key and the subnets of each `setup` request in progress."""
@@ -56,15 +56,15 @@ class PodmanController:
 
     async def register_network(self, name: str, entry: NetworkEntry) -> None:
         """Gossip a network that Podman is creating."""
-        self._expiries[PODMAN_PREFIX + name] = trio.current_time() + NEW_NETWORK_S
+        self._new_network_deadlines[PODMAN_PREFIX + name] = trio.current_time() + NEW_NETWORK_S
         await self._networks.registry.put(PODMAN_PREFIX + name, entry)
         self.reconciler.trigger()
 
     async def withdraw_removed_networks(self) -> None:
         """Stop gossiping the networks that Podman has removed, which frees their subnets."""
         now = trio.current_time()
-        self._expiries = {
-            key: expiry for key, expiry in self._expiries.items() if now < expiry and not self._has_network_file(key)
+        self._new_network_deadlines = {
+            key: expiry for key, expiry in self._new_network_deadlines.items() if now < expiry and not self._has_network_file(key)
         }
         for key in self._networks.registry.podman_entries:
             if not self._has_network(key):
@@ -123,7 +123,7 @@ class PodmanController:
 
     def _has_network(self, key: str) -> bool:
         return (
-            key in self._expiries
+            key in self._new_network_deadlines
             or any(key == other for other, _ in self._running_setups)
             or any(key == attachment.network for attachment in self._list_attachments())
             or self._has_network_file(key)

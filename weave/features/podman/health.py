@@ -22,28 +22,28 @@ class HealthLogs:
     """Finds and reads the health logs of running containers."""
 
     def __init__(self, proc: Path = PROC) -> None:
-        self._proc = proc
-        self._paths: dict[str, Path] = {}
-        self._searches: dict[str, int] = {}
+        self._proc_directory = proc
+        self._log_paths: dict[str, Path] = {}
+        self._conmon_search_counts: dict[str, int] = {}
         """The number of searches for each container's conmon."""
 
     def find_unhealthy(self, containers: Collection[str]) -> frozenset[str]:
         """Return the ids in `containers` whose status is `unhealthy`."""
-        self._paths = {
+        self._log_paths = {
             container: path
-            for container, path in self._paths.items()
+            for container, path in self._log_paths.items()
             if container in containers and path.parent.is_dir()  # a restarted container has a new conmon
         }
-        self._searches = {
-            container: self._searches.get(container, 0) + 1 for container in containers if container not in self._paths
+        self._conmon_search_counts = {
+            container: self._conmon_search_counts.get(container, 0) + 1 for container in containers if container not in self._log_paths
         }
-        if any(count <= MAX_SEARCHES for count in self._searches.values()):
-            self._paths |= {container: path for container, path in self._list_logs() if container in containers}
-        return frozenset(container for container, path in self._paths.items() if _is_unhealthy(path))
+        if any(count <= MAX_SEARCHES for count in self._conmon_search_counts.values()):
+            self._log_paths |= {container: path for container, path in self._list_logs() if container in containers}
+        return frozenset(container for container, path in self._log_paths.items() if _is_unhealthy(path))
 
     def _list_logs(self) -> Iterator[tuple[str, Path]]:
         """Yield the container id and the health log of each conmon that runs as root."""
-        for process in self._proc.glob("[0-9]*"):
+        for process in self._proc_directory.glob("[0-9]*"):
             with suppress(OSError):  # the process has exited
                 argv = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
                 options = dict(pairwise(argv))

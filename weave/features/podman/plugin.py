@@ -56,7 +56,7 @@ class NetavarkPlugin:
         self._containers = containers
         self._address_manager = address_manager
         self._exposure = exposure
-        self._ports = ports
+        self._published_ports = ports
         self._readiness = readiness
         self._dns_domain = dns_domain.rstrip(".")
         self._upstream_servers = upstream_servers
@@ -145,14 +145,14 @@ class NetavarkPlugin:
                 await self._networks.isolation.isolate()  # before a gateway enables IP forwarding
                 gateways = await self._add_gateways(subnets) if network.has_default_route else []
                 attachment = await self._attach_container(call, request, subnets, gateways)
-                await self._ports.publish(call.container, call.interface, request.port_mappings)
+                await self._published_ports.publish(call.container, call.interface, request.port_mappings)
                 name_servers, search_domains = await self._set_up_dns(call, network, attachment, gateways)
         return netavark.build_setup_response(attachment, gateways, name_servers, search_domains)
 
     async def _tear_down(self, call: CniCall) -> None:
         await self._containers.detach(DetachSpec(call.container, call.interface))
         self._controller.stop_stale_dns_interception()
-        await self._ports.publish(call.container, call.interface, ())
+        await self._published_ports.publish(call.container, call.interface, ())
         self._controller.reconciler.trigger()
 
     async def _add_gateways(self, subnets: Sequence[IPNetwork]) -> list[IPAddress]:

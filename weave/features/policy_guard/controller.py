@@ -29,7 +29,7 @@ class PolicyFailClosedGuard:
 
     def __init__(self, database: Path) -> None:
         """The marker is a separate file beside `database`, so that restoring the state file does not change it."""
-        self._marker = database.with_name(f"{database.name}.policy")
+        self._marker_file = database.with_name(f"{database.name}.policy")
         self._lock = trio.Lock()
         self._has_blocked = False
 
@@ -44,19 +44,19 @@ class PolicyFailClosedGuard:
             try:
                 await trio.to_thread.run_sync(self._write_required_marker, is_required)
             except OSError as exc:
-                raise EnvironmentFailure(f"cannot update {self._marker}: {exc.strerror}") from exc
+                raise EnvironmentFailure(f"cannot update {self._marker_file}: {exc.strerror}") from exc
 
     def _write_required_marker(self, is_required: bool) -> None:
-        if is_required == self._marker.exists():
+        if is_required == self._marker_file.exists():
             return
         if is_required:
-            replace_file(self._marker, [], 0o644, sync=True)
+            replace_file(self._marker_file, [], 0o644, sync=True)
         else:
-            self._marker.unlink()
-        sync_directory(self._marker.parent)
+            self._marker_file.unlink()
+        sync_directory(self._marker_file.parent)
 
     async def _recover(self) -> None:
-        if not self._marker.exists():
+        if not self._marker_file.exists():
             return
         if has_policy_table():
             self._has_blocked = not has_policy_rules()  # the previous router process loaded the table

@@ -120,7 +120,7 @@ class PolicyRollbackController:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._latest: _PendingChange | None = None
+        self._latest_change: _PendingChange | None = None
         """The latest policy change, retained after completion so that the client can fetch the outcome."""
         self._lock = trio.Lock()
         """The lock that serialises writes of policy files and objects."""
@@ -142,7 +142,7 @@ class PolicyRollbackController:
         if journal is not None:
             now = trio.current_time()
             left_s = min(journal.confirmation_deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
-            self._latest = _PendingChange(journal, PolicyChangeLease(now + left_s, now + RENEW_S))
+            self._latest_change = _PendingChange(journal, PolicyChangeLease(now + left_s, now + RENEW_S))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Roll back each policy change whose client has exited or whose deadline has passed, until cancelled."""
@@ -151,7 +151,7 @@ class PolicyRollbackController:
 
     @property
     def _pending_change(self) -> _PendingChange | None:
-        return None if self._latest is None or self._latest.ended.is_set() else self._latest
+        return None if self._latest_change is None or self._latest_change.ended.is_set() else self._latest_change
 
     # -- API requests ------------ ----------------------------------------------------------------------------------
 
@@ -171,7 +171,7 @@ class PolicyRollbackController:
                     secrets.token_hex(NAME_BYTES), time.time() + change.watch_s, written, change.api_config
                 )
                 await self._save_journal(journal)
-                pending = self._latest = _PendingChange(journal, PolicyChangeLease(now + change.watch_s, now))
+                pending = self._latest_change = _PendingChange(journal, PolicyChangeLease(now + change.watch_s, now))
                 try:
                     stored = {path: await backend.write(path, content) for path, content in contents.items()}
                     pending.journal = replace(
@@ -214,11 +214,11 @@ class PolicyRollbackController:
         return change.report
 
     def _require_change(self, name: str) -> _PendingChange:
-        if self._latest is None or self._latest.journal.change_id != name:
+        if self._latest_change is None or self._latest_change.journal.change_id != name:
             raise NotFound(
                 "this policy change is not pending; it may have been rolled back before the router restarted"
             )
-        return self._latest
+        return self._latest_change
 
     # -- rollback -- ------------------------------------------------------------------------------------------------
 

@@ -90,19 +90,19 @@ class RevocationController:
         self._store = store
         self._tunnels = tunnels
         self._hosts = hosts
-        self._previous = PreviousPasswordController(gate, meshes, previous_passwords, self._known_hosts)
-        self._stored: RevocationRecord | None = None
-        self._stored_expired: frozenset[bytes] = frozenset()
+        self._previous_passwords = PreviousPasswordController(gate, meshes, previous_passwords, self._known_hosts)
+        self._stored_record: RevocationRecord | None = None
+        self._stored_expired_psks: frozenset[bytes] = frozenset()
         self._has_stale_tunnels = False
         self._reconciler = Reconciler("revocation", self._reconcile, impact="a revocation is incomplete on this host")
-        self._merger = Reconciler(
+        self._merge_reconciler = Reconciler(
             "revocation merge", self._merge_concurrent_records, impact="cannot merge concurrent revocations"
         )
         gate.on_password_replaced.subscribe(self._evict_non_members)
         gate.on_record_applied.subscribe(self._rekey_tunnels_after_revocation)
         gate.on_passwords_expired.subscribe(self._apply_expired_passwords)
         gate.keeps_accepted_passwords.subscribe(self._record_predates_cluster_join)
-        gate.on_concurrent_record.subscribe(self._merger.trigger)
+        gate.on_concurrent_record.subscribe(self._merge_reconciler.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
         self._hidden_peer = ""
@@ -126,7 +126,7 @@ class RevocationController:
         """
         return Component(
             name="revocation",
-            tasks=(self._reconciler.run, self._merger.run, self._previous.reconciler.run),
+            tasks=(self._reconciler.run, self._merge_reconciler.run, self._previous_passwords.reconciler.run),
             refusal_counts=lambda: self._gate.rejection_counts,
             peers_changed=self._peers_changed,
         )
@@ -147,17 +147,17 @@ class RevocationController:
         if not rows:
             return
         expired = rows.get(EXPIRED_KEY, b"")
-        self._stored_expired = frozenset(
+        self._stored_expired_psks = frozenset(
             expired[start : start + PSK_BYTES] for start in range(0, len(expired), PSK_BYTES)
         )
         try:
-            self._stored = RevocationRecord.decode(rows[RECORD_KEY]) if RECORD_KEY in rows else None
+            self._stored_record = RevocationRecord.decode(rows[RECORD_KEY]) if RECORD_KEY in rows else None
         except RemoteError as exc:
             raise LocalError(
                 f"the revocation record in the state file is damaged ({exc}); restore the file from a "
                 "backup, or run `weave reset --force` and join the network again"
             ) from exc
-        self._gate.restore(self._stored, self._stored_expired)
+        self._gate.restore(self._stored_record, self._stored_expired_psks)
         keyring = self._gate.keyring
         self._has_stale_tunnels = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
@@ -279,7 +279,7 @@ class RevocationController:
         )
 
     def _peers_changed(self, _reachable: frozenset[PeerName]) -> None:
-        self._previous.reconciler.trigger()
+        self._previous_passwords.reconciler.trigger()
         if len(self._meshes) > 1:
             self._publish_peer_without_inter_cluster_mesh()
 
@@ -384,15 +384,15 @@ class RevocationController:
 
     async def _store_keyring(self, keyring: Keyring) -> None:
         changes: list[Change] = []
-        if keyring.record is not None and keyring.record != self._stored:
+        if keyring.record is not None and keyring.record != self._stored_record:
             changes += [Put(TABLE, RECORD_KEY, keyring.record.encode()), Put(TABLE, PENDING_KEY, b"")]
-        if keyring.expired_psks != self._stored_expired:
+        if keyring.expired_psks != self._stored_expired_psks:
             expired = b"".join(sorted(keyring.expired_psks))
             changes.append(Put(TABLE, EXPIRED_KEY, expired) if expired else Delete(TABLE, EXPIRED_KEY))
         if changes:
             await self._store.commit(changes)
-            self._stored = keyring.record
-            self._stored_expired = keyring.expired_psks
+            self._stored_record = keyring.record
+            self._stored_expired_psks = keyring.expired_psks
 
 
 async def _new_secret() -> Secret:

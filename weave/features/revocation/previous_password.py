@@ -45,10 +45,10 @@ class PreviousPasswordController:
         """`previous` are the configured passwords that may expire. `known_hosts` includes offline hosts."""
         self._gate = gate
         self._meshes = meshes
-        self._previous = previous
+        self._previous_passwords = previous
         self._known_hosts = known_hosts
-        self._published = b""
-        self._earliest = trio.current_time() + START_DELAY_S
+        self._published_tag = b""
+        self._earliest_expiry_at = trio.current_time() + START_DELAY_S
         self.reconciler = Reconciler(
             "previous password",
             self._reconcile,
@@ -61,15 +61,15 @@ class PreviousPasswordController:
     async def _reconcile(self) -> None:
         keyring = self._gate.keyring
         tag = password_tag(keyring.psks[0])
-        if tag != self._published:
-            self._published = tag
+        if tag != self._published_tag:
+            self._published_tag = tag
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_TAG, tag)
-        previous = {secret.psk for secret in keyring.secrets[1:] if secret.password in self._previous}
+        previous = {secret.psk for secret in keyring.secrets[1:] if secret.password in self._previous_passwords}
         if not previous:
             return
-        if trio.current_time() < self._earliest:
-            self.reconciler.trigger_at(self._earliest)
+        if trio.current_time() < self._earliest_expiry_at:
+            self.reconciler.trigger_at(self._earliest_expiry_at)
             return
         switched = {
             view.name for mesh in self._meshes for view in mesh.core.peers() if view.features.get(PASSWORD_TAG) == tag

@@ -95,8 +95,8 @@ class ServiceController:
     ) -> None:
         """`endpoints` lists the containers of all reachable hosts, and `joined_addresses` those of joined clusters."""
         self._mesh = mesh
-        self._me = me
-        self._synced = synced
+        self._local_peer = me
+        self._initial_sync = synced
         self._datapath = datapath
         self._ipam = ipam
         self._name_registrar = name_registrar
@@ -114,16 +114,16 @@ class ServiceController:
         self._balancer = ClientBalancer(
             self._state, self._local_clients, lambda: {*self._container_addresses(), *joined_addresses()}
         )
-        self._inputs: tuple[BackendPoolInputs, frozenset[PeerName]] | None = None
+        self._last_pool_inputs: tuple[BackendPoolInputs, frozenset[PeerName]] | None = None
         """The inputs of the pools and the failed VIP owners at the last pass."""
-        self._changed: set[str] = set()
+        self._changed_services: set[str] = set()
         """The services whose pools must be recomputed."""
-        self._unselected: set[str] = set()
+        self._services_to_reselect: set[str] = set()
         """The services whose local backends must be selected again."""
-        self._local = LocalBackends()
+        self._local_backends = LocalBackends()
         self._nursery: trio.Nursery | None = None
         """Owns the health checks with a long timeout; None during the first round of health checks."""
-        self._published: dict[str, tuple[Backend, ...]] = {}
+        self._published_backends: dict[str, tuple[Backend, ...]] = {}
         self._has_checked = False
         """Whether the first round of health checks is over. No backend is published before."""
         self._peers = RecentlyReachablePeers()
@@ -136,7 +136,7 @@ class ServiceController:
 
     def _create_gossip_writers(self, store: Store, address_manager: AddressManager, reserve: Reserve) -> None:
         """Create the writers of the gossip channels `services`, `backends` and `drains`."""
-        mesh, me, state = self._mesh, self._me, self._state
+        mesh, me, state = self._mesh, self._local_peer, self._state
         self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, state.definitions, self._definitions_changed)
         self._registry = ServiceRegistry(state, self._definitions, me, address_manager, reserve, self._external_ips)
         self._backends = GossipTable(mesh, me, BACKENDS, state.backend_table, self._services_changed)
@@ -277,7 +277,7 @@ class ServiceController:
         """Return two lists: the service IPs to advertise by BGP, and (name, IP) of services with no local backend."""
         local = self._balancer.inbound.vips_with_backend(
             backend.address
-            for backends in self._state.backend_table.published_by(self._me).values()
+            for backends in self._state.backend_table.published_by(self._local_peer).values()
             for backend in backends
         )
         return local, [
@@ -291,7 +291,7 @@ class ServiceController:
         """Return the service IPs and external IPs of the services that have a draining backend on this host."""
         services = [
             self._state.definitions.get(name)
-            for name, backends in self._state.backend_table.published_by(self._me).items()
+            for name, backends in self._state.backend_table.published_by(self._local_peer).items()
             if any(backend.state == BackendState.DRAINING for backend in backends)
         ]
         return frozenset(
@@ -303,14 +303,14 @@ class ServiceController:
     def local_services(self) -> dict[str, tuple[Service, list[IPAddress]]]:
         """Return the services that have a backend on this host, each with the local backends that are up."""
         return {
-            name: (service, [backend.address for backend in self._published[name] if backend.state == BackendState.UP])
-            for name, service in self._state.services_by_name(self._published).items()
+            name: (service, [backend.address for backend in self._published_backends[name] if backend.state == BackendState.UP])
+            for name, service in self._state.services_by_name(self._published_backends).items()
         }
 
     def set_imported_pools(self, name: str, pools: Pools) -> None:
         """Set the backend pools of a service imported from joined clusters. If `pools` is empty, remove the service."""
         if pools != self._state.imported.pop(name, {}):
-            self._changed.add(name)
+            self._changed_services.add(name)
             self._sync.trigger()
         if pools:
             self._state.imported[name] = pools
@@ -336,7 +336,7 @@ class ServiceController:
             self._sync.trigger()
 
     def _reselect_all_backends(self) -> None:
-        self._unselected.update(self._state.definitions.all_keys())
+        self._services_to_reselect.update(self._state.definitions.all_keys())
         self._selection.trigger()
 
     def _definitions_changed(self, names: Sequence[str]) -> None:
@@ -346,12 +346,12 @@ class ServiceController:
             self._name_registrar.record_store.set_service_ips(
                 name, [] if service is None else [address.ip for address in service.addresses]
             )
-        self._unselected.update(names)
+        self._services_to_reselect.update(names)
         self._selection.trigger()
         self._services_changed(names)
 
     def _services_changed(self, names: Sequence[str]) -> None:
-        self._changed.update(names)
+        self._changed_services.update(names)
         self._sync.trigger()
         self.on_changed()
 
@@ -383,7 +383,7 @@ class ServiceController:
             task_status.started()
             await nursery.start(self._checks.run)
             self._nursery = nursery
-            await self._synced.wait()
+            await self._initial_sync.wait()
             await self.wait_for_imports()
             self._synced_at = trio.current_time()
             nursery.start_soon(self._sync.run)
@@ -394,8 +394,8 @@ class ServiceController:
 
     async def _select_backends(self) -> None:
         """Recompute which local containers are backends of which services, omitting containers being detached."""
-        names = self._unselected
-        self._unselected = set()
+        names = self._services_to_reselect
+        self._services_to_reselect = set()
         services = self._state.services_by_name(names)
         announced = self._container_addresses() if services else ()
         attachments = (
@@ -407,31 +407,31 @@ class ServiceController:
             if services
             else []
         )
-        self._local.select_backends(names, services, attachments, self._container_hostnames)
-        self._checks.trigger_at(self._local.next_check_at)
+        self._local_backends.select_backends(names, services, attachments, self._container_hostnames)
+        self._checks.trigger_at(self._local_backends.next_check_at)
         if self._has_checked:
             self._publish_backends()
 
     async def _check_backends(self) -> None:
-        await self._local.run_due_health_checks(self._nursery, self._checks.trigger)
-        self._checks.trigger_at(self._local.next_check_at)
+        await self._local_backends.run_due_health_checks(self._nursery, self._checks.trigger)
+        self._checks.trigger_at(self._local_backends.next_check_at)
         self._has_checked = True
         self._publish_backends()
 
     def _publish_backends(self) -> None:
-        for name, backends in self._local.take_changes(self._drains.is_drained).items():
-            if backends != self._published.get(name, ()):
+        for name, backends in self._local_backends.take_changes(self._drains.is_drained).items():
+            if backends != self._published_backends.get(name, ()):
                 self._backends.publish(name, backends or None)
-                self._published[name] = backends
+                self._published_backends[name] = backends
             if not backends:
-                self._published.pop(name, None)
+                self._published_backends.pop(name, None)
 
     async def _reconcile(self) -> None:
         try:
             await self._update_tables()
         finally:
             # also after a failure, which must not delay attachments and BGP
-            if not self._is_ready.is_set() and self._local.are_all_checked:
+            if not self._is_ready.is_set() and self._local_backends.are_all_checked:
                 self._is_ready.set()
 
     async def _update_tables(self) -> None:
@@ -439,7 +439,7 @@ class ServiceController:
         failed = self._vips.controller.failed_peers()
         now = trio.current_time()
         routed = (
-            hosts if self._exposure.is_gateway else UsableBackendHosts(self._me, frozenset({self._me}))
+            hosts if self._exposure.is_gateway else UsableBackendHosts(self._local_peer, frozenset({self._local_peer}))
         )  # cannot masquerade
         inputs = BackendPoolInputs(
             hosts,
@@ -447,10 +447,10 @@ class ServiceController:
             ServiceClient("", "", "", tuple(self._datapath.bridge_addresses())),
             self._have_all_hosts_reported_backends(),
         )
-        names = self._changed
-        self._changed = set()
-        if self._inputs != (inputs, failed):
-            self._inputs = inputs, failed
+        names = self._changed_services
+        self._changed_services = set()
+        if self._last_pool_inputs != (inputs, failed):
+            self._last_pool_inputs = inputs, failed
             names.update(self._state.definitions.all_keys(), self._state.imported)
         for name in names:
             since = self._down_since.pop(name, now)
@@ -486,7 +486,7 @@ class ServiceController:
 
     def _usable_hosts(self) -> UsableBackendHosts:
         reachable = self._peers.reachable
-        return UsableBackendHosts(self._me, reachable | {self._me}, self._peers.update(reachable, trio.current_time()))
+        return UsableBackendHosts(self._local_peer, reachable | {self._local_peer}, self._peers.update(reachable, trio.current_time()))
 
     def _have_all_hosts_reported_backends(self) -> bool:
         """Return whether all hosts that own IP ranges have reported their backends, or the wait has timed out."""
@@ -511,14 +511,14 @@ class ServiceController:
 
     async def _count_backend_connections(self) -> dict[str, int]:
         """Count the established TCP connections of this host's backends, by service."""
-        backends = {backend.address for backends in self._published.values() for backend in backends}
+        backends = {backend.address for backends in self._published_backends.values() for backend in backends}
         containers = [
             client for client in self._local_clients() if any(address.ip in backends for address in client.addresses)
         ]
         sockets = await read_established_sockets(containers)
         return {
-            name: count_connections(service, self._published.get(name, ()), sockets)
-            for name, service in self._state.services_by_name(self._published).items()
+            name: count_connections(service, self._published_backends.get(name, ()), sockets)
+            for name, service in self._state.services_by_name(self._published_backends).items()
         }
 
     def _warnings(self) -> Iterable[Finding]:
@@ -527,7 +527,7 @@ class ServiceController:
         hosts = [
             (peer.nickname or peer.name, peer.features)
             for peer in self._mesh.core.peers()
-            if peer.reachable and peer.name != self._me
+            if peer.reachable and peer.name != self._local_peer
         ]
         for message in version_warnings(self._state.services(), hosts):
             yield codes.SERVICE_VERSION_MISMATCH.finding(message=message)

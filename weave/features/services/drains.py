@@ -75,7 +75,7 @@ class BackendDrainTable:
     ) -> None:
         self._state = state
         self._mesh = mesh
-        self._me = me
+        self._local_peer = me
         self._name_registrar = name_registrar
         self._endpoints = endpoints
         self._drains = LwwMap[tuple[str, str], bool]()
@@ -134,7 +134,7 @@ class BackendDrainTable:
         Such entries remain if an older router removed the service.
         """
         await self.replica.compact()
-        for key in self._drains.published_by(self._me):
+        for key in self._drains.published_by(self._local_peer):
             if self._drains.get(key) and self._state.definitions.get(key[0]) is None:
                 await self.replica.put(key, None)
 
@@ -148,7 +148,7 @@ class BackendDrainTable:
 
     def _check_hosts_support_drain(self, selector: str, hosts: Collection[PeerName]) -> None:
         for peer in self._mesh.core.peers():
-            if peer.name in hosts and peer.name != self._me and HAS_SERVICES_V2 not in peer.features:
+            if peer.name in hosts and peer.name != self._local_peer and HAS_SERVICES_V2 not in peer.features:
                 host = self._nickname(peer.name)
                 raise Conflict(
                     f"cannot drain {selector}: the weave version on its host {host} cannot drain backends; "

@@ -32,9 +32,9 @@ class ExternalIps:
         self._state = state
         self._vips = vips.controller
         self._dnat = vips.dnat
-        self._range = external_range
+        self._external_range = external_range
         self._container_ranges = tuple(container_ranges)
-        self._names: set[str] = set()
+        self._services_with_external_ips: set[str] = set()
         """The services that have external IPs."""
         self._dnat.add_pending_pool_source(SOURCE)
 
@@ -62,19 +62,19 @@ class ExternalIps:
         services = {
             name: service for name, service in self._state.services_by_name(names).items() if service.external_ips
         }
-        removed = self._names.intersection(names).difference(services)
+        removed = self._services_with_external_ips.intersection(names).difference(services)
         for name in removed:
             self._dnat.set_pools(name, {})
         for name, service in services.items():
             self._dnat.set_pools(name, external_pools(service, self._state.backends(name), hosts))
         if removed or services:
-            self._names = (self._names - removed).union(services)
+            self._services_with_external_ips = (self._services_with_external_ips - removed).union(services)
             self._request_vips()
         self._dnat.mark_pool_source_ready(SOURCE)
 
     def _request_vips(self) -> None:
         requests: dict[IPAddress, list[VipRequest]] = {}
-        for name, service in self._state.services_by_name(sorted(self._names)).items():
+        for name, service in self._state.services_by_name(sorted(self._services_with_external_ips)).items():
             for address in service.external_ips:
                 requests.setdefault(address, []).append(_vip_request(service, self._state.serving_hosts(name)))
         self._vips.request_vips(SOURCE, {address: merge_requests(sharing) for address, sharing in requests.items()})
@@ -101,7 +101,7 @@ class ExternalIps:
 
     async def _allocate_from_range(self) -> list[IPAddress]:
         """Return an unused address of each IP version in --external-range."""
-        if not self._range:
+        if not self._external_range:
             raise LocalError(
                 "cannot allocate an external IP, because this router has no --external-range; specify an "
                 "address, or restart the router with that option"
@@ -110,14 +110,14 @@ class ExternalIps:
             *self._vips.requested_vips(),
             *(address for service in self._state.services().values() for address in service.external_ips),
         }
-        return [await self._find_unused_address(version, used) for version in sorted(self._range.families)]
+        return [await self._find_unused_address(version, used) for version in sorted(self._external_range.families)]
 
     async def _find_unused_address(self, version: int, used: set[IPAddress]) -> IPAddress:
         for _ in range(MAX_CONFLICTS):
-            address = self._range.first_free(version, used)
+            address = self._external_range.first_free(version, used)
             if address is None:
                 raise LocalError(
-                    f"--external-range ({self._range}) is exhausted; specify an address, or restart the "
+                    f"--external-range ({self._external_range}) is exhausted; specify an address, or restart the "
                     "router with a larger range"
                 )
             if not await self._vips.find_address_conflict(address):
@@ -125,7 +125,7 @@ class ExternalIps:
             used.add(address)
         raise LocalError(
             f"address conflict: other machines use the first {MAX_CONFLICTS} unallocated addresses of "
-            f"--external-range ({self._range}); specify an address"
+            f"--external-range ({self._external_range}); specify an address"
         )
 
 

@@ -45,22 +45,22 @@ class LocalBackends:
     """Tracks the health of each local backend."""
 
     def __init__(self) -> None:
-        self._members: dict[str, dict[IPAddress, _LocalBackend]] = {}
-        self._changed: set[str] = set()
+        self._backends_by_service: dict[str, dict[IPAddress, _LocalBackend]] = {}
+        self._changed_services: set[str] = set()
         """The services whose backends may have changed since the last `take_changes`."""
         self._background_limit = _health_check_limiter()
-        self._warnings = RateLimit(burst=1)
+        self._warning_rate_limit = RateLimit(burst=1)
 
     @property
     def are_all_checked(self) -> bool:
         """Return whether every backend has had a health check."""
-        return all(member.health.is_checked for members in self._members.values() for member in members.values())
+        return all(member.health.is_checked for members in self._backends_by_service.values() for member in members.values())
 
     @property
     def next_check_at(self) -> float:
         """Return the time at which the next health check is due."""
         return min(
-            (member.health.next_check_at for members in self._members.values() for member in members.values()),
+            (member.health.next_check_at for members in self._backends_by_service.values() for member in members.values()),
             default=inf,
         )
 
@@ -75,8 +75,8 @@ class LocalBackends:
 
         A backend that is still selected keeps its health.
         """
-        before = {name: self._members.pop(name, {}) for name in changed}
-        self._changed.update(changed)
+        before = {name: self._backends_by_service.pop(name, {}) for name in changed}
+        self._changed_services.update(changed)
         for attachment in attachments:
             names = names_of(attachment)
             for name, service in services.items():
@@ -84,7 +84,7 @@ class LocalBackends:
                     continue
                 networks = [address.network for address in service.addresses]
                 for ip in [address.ip for address in attachment.addresses if address.network in networks]:
-                    self._members.setdefault(name, {})[ip] = _update_backend(before[name].get(ip), service, attachment)
+                    self._backends_by_service.setdefault(name, {})[ip] = _update_backend(before[name].get(ip), service, attachment)
 
     async def run_due_health_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
         """Run the health checks that are due.
@@ -96,7 +96,7 @@ class LocalBackends:
         limit = _health_check_limiter()
         due = [
             (name, address, member)
-            for name, members in self._members.items()
+            for name, members in self._backends_by_service.items()
             for address, member in members.items()
             if member.health.next_check_at <= now
         ]
@@ -108,14 +108,14 @@ class LocalBackends:
                     member.health.next_check_at = inf
                     member.has_background_check = True
                     background.start_soon(self._check_in_background, member, address, on_result)
-        self._changed.update(name for name, _, _ in due)
+        self._changed_services.update(name for name, _, _ in due)
 
     async def _check_in_background(
         self, member: _LocalBackend, address: IPAddress, on_result: Callable[[], None]
     ) -> None:
         await self._check_or_postpone(member, address, self._background_limit)
         member.has_background_check = False
-        self._changed.add(member.service.spec.name)
+        self._changed_services.add(member.service.spec.name)
         on_result()
 
     async def _check_or_postpone(self, member: _LocalBackend, address: IPAddress, limit: trio.CapacityLimiter) -> None:
@@ -125,7 +125,7 @@ class LocalBackends:
         except OutOfResources as exc:
             now = trio.current_time()
             member.health.next_check_at = now + RECHECK_S
-            held_back = self._warnings.admit("postponed", now)
+            held_back = self._warning_rate_limit.admit("postponed", now)
             if held_back is not None:
                 log.warning("health check postponed", extra=fields(backend=address, reason=exc, held_back=held_back))
 
@@ -145,12 +145,12 @@ class LocalBackends:
                 member.is_masqueraded,
             )
 
-        changed = sorted(self._changed)
-        self._changed = set()
+        changed = sorted(self._changed_services)
+        self._changed_services = set()
         return {
             name: tuple(
                 backend(name, address, member)
-                for address, member in self._members.get(name, {}).items()
+                for address, member in self._backends_by_service.get(name, {}).items()
                 if member.health.is_checked
             )
             for name in changed

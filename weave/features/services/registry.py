@@ -52,12 +52,12 @@ class ServiceRegistry:
     ) -> None:
         self._state = state
         self._replica = replica
-        self._me = me
+        self._local_peer = me
         self._address_manager = address_manager
-        self._reserve = reserve
+        self._reserve_address = reserve
         self._external_ips = external_ips
         self._addresses: dict[str, frozenset[IPAddress]] = {}
-        self._reserved: Counter[IPAddress] = Counter()
+        self._reservation_counts: Counter[IPAddress] = Counter()
         """The number of services that use each address."""
         self._lock = trio.Lock()
         address_manager.find_conflict.subscribe(self._find_conflict)
@@ -105,7 +105,7 @@ class ServiceRegistry:
         """
         async with self._lock:
             await self._replica.compact()
-            for name in self._state.auto_resolvable_conflicts(self._me):
+            for name in self._state.auto_resolvable_conflicts(self._local_peer):
                 await self._replica.put(name, self._state.definitions.get(name))
             await self._release_unused_ips()
 
@@ -117,23 +117,23 @@ class ServiceRegistry:
             new = self._state.service_ips([name])
             if new:
                 self._addresses[name] = new
-            self._reserved.update(new)
-            self._reserved.subtract(old)
+            self._reservation_counts.update(new)
+            self._reservation_counts.subtract(old)
             changed |= old ^ new
         if changed:
-            self._reserve(
+            self._reserve_address(
                 [
-                    (address, frozenset({PSEUDO_PEER} if self._reserved[address] else ()))
+                    (address, frozenset({PSEUDO_PEER} if self._reservation_counts[address] else ()))
                     for address in sorted(changed, key=lambda address: (address.version, address.packed))
                 ]
             )
         for address in changed:
-            if not self._reserved[address]:
-                del self._reserved[address]
+            if not self._reservation_counts[address]:
+                del self._reservation_counts[address]
 
     def _find_conflict(self, owner_id: str, address: IPAddress) -> str | None:
         """Return the allocation owner of the service that has this IP, unless that service claims the IP itself."""
-        if address not in self._reserved:
+        if address not in self._reservation_counts:
             return None
         owners = [OWNER_PREFIX + name for name, addresses in self._addresses.items() if address in addresses]
         return None if owner_id in owners else min(owners)
@@ -153,7 +153,7 @@ class ServiceRegistry:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
         owner_id = OWNER_PREFIX + spec.name
         expanded = self._address_manager.expand_default_subnet(requests)
-        used = self._reserved
+        used = self._reservation_counts
         for request in expanded:
             if isinstance(request, SpecificAddress) and request.interface.ip in used:
                 raise Conflict(f"{request.interface.ip} is the address of another service; choose another --address")

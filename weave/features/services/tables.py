@@ -82,7 +82,7 @@ class ClientBalancerTables:
         self._tables: dict[ServiceClient, _ContainerTable] = {}
         self._has_tracked_all = False
         self._lock = trio.Lock()
-        self._unscanned: set[ServiceClient] = set()
+        self._clients_needing_conntrack_scan: set[ServiceClient] = set()
         """The containers that may have flows from before the DNAT rules of their frontend."""
         self.conntrack = Reconciler(
             "services-conntrack",
@@ -224,16 +224,16 @@ class ClientBalancerTables:
     def _request_conntrack_scan(self, client: ServiceClient, frontends: Iterable[Frontend]) -> None:
         """Request a conntrack scan for newly loaded frontends. TCP needs none: an untranslated connect fails soon."""
         if any(frontend.protocol == "udp" for frontend in frontends):
-            self._unscanned.add(client)
+            self._clients_needing_conntrack_scan.add(client)
             self.conntrack.trigger()
 
     async def _delete_conntrack_entries_without_dnat(self) -> None:
         async with self._lock:  # waits for the load that has requested the scan
             tests = {
                 client: missing_dnat_filter(self._tables[client].frontend_table.frontends)
-                for client in self._unscanned.intersection(self.clients)
+                for client in self._clients_needing_conntrack_scan.intersection(self.clients)
             }
-            self._unscanned = set()
+            self._clients_needing_conntrack_scan = set()
         results = await run_in_client_namespaces(tests, lambda client, netlink: delete_stale(netlink, tests[client]))
         for client, error in results.items():
             if error is not None:  # the container has probably stopped

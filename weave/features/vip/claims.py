@@ -16,7 +16,7 @@ class VipClaimTable:
     """Gossips this host's MACs and its claims in the VIP election, and stores the MACs and claims of its peers."""
 
     def __init__(self, mesh: MeshService, me: PeerName, on_changed: Callable[[], None]) -> None:
-        self._me = me
+        self._local_peer = me
         self._on_changed = on_changed
         self._claims = PerPeerMap[IPAddress, VipClaim]()
         self._hosts = PerPeerMap[bytes, VipHostEntry]()
@@ -35,11 +35,11 @@ class VipClaimTable:
 
     def local_claim(self, vip: IPAddress) -> VipClaim:
         """Return this host's claim for a VIP."""
-        return self.for_vip(vip).get(self._me, VipClaim())
+        return self.for_vip(vip).get(self._local_peer, VipClaim())
 
     def claimed_vips(self) -> Collection[IPAddress]:
         """Return the VIPs for which this host has published a claim."""
-        return self._claims.published_by(self._me).keys()
+        return self._claims.published_by(self._local_peer).keys()
 
     def was_owned(self, vip: IPAddress) -> bool:
         """Return whether any peer has owned a VIP since this router started."""

@@ -77,19 +77,19 @@ class VipController:
     ) -> None:
         self._settings = settings
         self._mesh = mesh
-        self._me = me
+        self._local_peer = me
         self._exposure = exposure
-        self._synced = synced
+        self._initial_sync = synced
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
         self._interfaces = VipInterfaces(settings.bridge, self._handle_dad_probe)
         self.on_lan_changed = self._interfaces.on_lan_changed
-        self._detector = FailureDetector(mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips)
+        self._failure_detector = FailureDetector(mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips)
         self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
-        self._requests: dict[str, Mapping[IPAddress, VipRequest]] = {}
+        self._requests_by_feature: dict[str, Mapping[IPAddress, VipRequest]] = {}
         self._merged_requests: dict[IPAddress, VipRequest] = {}
         """The combined request of all features for each VIP, sorted by VIP."""
         self._required_tables: dict[str, Reconciler] = {}
-        self._host: HostEligibilityState | None = None
+        self._host_state: HostEligibilityState | None = None
         """The conditions at the last election."""
         self._backoffs: dict[IPAddress, tuple[Reason, float]] = {}
         """Why this host failed to acquire the VIP, and the end of the backoff."""
@@ -110,28 +110,28 @@ class VipController:
         self._kept_routes: frozenset[IPAddress] = frozenset()
         """The VIPs whose BGP routes stay after the shutdown. Their claims stay too."""
         self._is_stopping = self._is_drained = False
-        self._election = Reconciler(
+        self._election_reconciler = Reconciler(
             "vip-election",
             self._run_election,
             impact="this host cannot acquire or release VIPs",
             max_backoff_s=RENEWAL_S,
         )
-        self._renewal = Reconciler(
+        self._renewal_reconciler = Reconciler(
             "vip-renewal", self._renew_vips, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
         )
-        exposure.on_addresses.subscribe(lambda _addresses: self._election.trigger())
+        exposure.on_addresses.subscribe(lambda _addresses: self._election_reconciler.trigger())
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        rpc = self._detector.rpc
+        rpc = self._failure_detector.rpc
         return Component(
             name="VIPs",
             tasks=(self.run, rpc.run),
             on_graceful_shutdown=self.shut_down,
             channel_handlers={CHANNEL: self._receive_claims},
             message_handlers={CHANNEL: rpc.receive_message},
-            peers_changed=lambda _reachable: self._election.trigger(),
+            peers_changed=lambda _reachable: self._election_reconciler.trigger(),
             warnings=codes.VIP_FAULT.make_warnings_callback(self._warnings),
             metrics=self._metrics,
             explain_unreachable=lambda client, address: (
@@ -146,13 +146,13 @@ class VipController:
 
     def request_vips(self, source: str, requests: Mapping[IPAddress, VipRequest]) -> None:
         """Replace the VIPs that one feature requests. Every host must make the same requests."""
-        if requests != self._requests.get(source, {}):
-            self._requests[source] = dict(requests)
+        if requests != self._requests_by_feature.get(source, {}):
+            self._requests_by_feature[source] = dict(requests)
             vips = sorted(
-                {vip for requested in self._requests.values() for vip in requested}, key=lambda ip: (ip.version, ip)
+                {vip for requested in self._requests_by_feature.values() for vip in requested}, key=lambda ip: (ip.version, ip)
             )
             self._merged_requests = {vip: election.merge_requests([*self._requests_for(vip)]) for vip in vips}
-            self._election.trigger()
+            self._election_reconciler.trigger()
 
     def require_nft_tables(self, source: str, tables: Reconciler) -> None:
         """Make this host ineligible for the VIPs of the feature `source` while the reconciler `tables` is failing."""
@@ -270,7 +270,7 @@ class VipController:
     async def is_on_lan(self, address: IPAddress) -> bool:
         """Return whether any reachable host may have an interface in the subnet of an address."""
         self._refresh_interfaces()
-        return self._interfaces.nic_or_reason(address) != NO_INTERFACE or await self._detector.is_on_peer_lan(address)
+        return self._interfaces.nic_or_reason(address) != NO_INTERFACE or await self._failure_detector.is_on_peer_lan(address)
 
     def reports(self) -> list[VipReport]:
         """Return each requested VIP with its owner and the state of all hosts."""
@@ -301,7 +301,7 @@ class VipController:
         )
 
     def _requests_for(self, vip: IPAddress) -> Iterable[VipRequest]:
-        return (requests[vip] for _, requests in sorted(self._requests.items()) if vip in requests)
+        return (requests[vip] for _, requests in sorted(self._requests_by_feature.items()) if vip in requests)
 
     def _preferred_owners(self, vip: IPAddress) -> frozenset[PeerName]:
         request = self._merged_requests[vip]
@@ -313,7 +313,7 @@ class VipController:
         return frozenset(peer for peer, nickname in nicknames.items() if nickname.lower() in names)
 
     def _reachable_peers(self) -> frozenset[PeerName]:
-        return frozenset(self._mesh.core.reachable_peers()) | {self._me}
+        return frozenset(self._mesh.core.reachable_peers()) | {self._local_peer}
 
     def _nickname(self, peer: PeerName) -> str:
         return self._mesh.core.nicknames().get(peer) or peer
@@ -338,7 +338,7 @@ class VipController:
         self._claims.receive(changes)
 
     def _notify_subscribers(self) -> None:
-        self._election.trigger()
+        self._election_reconciler.trigger()
         for on_changed in self._subscribers:
             on_changed()
 
@@ -346,7 +346,7 @@ class VipController:
 
     def _refresh_interfaces(self) -> None:
         if self._interfaces.refresh():
-            self._election.trigger()
+            self._election_reconciler.trigger()
 
     def _publish_host_entry(self) -> None:
         self._claims.publish_host_entry(VipHostEntry(frozenset(self._interfaces.lan.macs[:MAX_MACS]), self._is_drained))
@@ -368,7 +368,7 @@ class VipController:
         nic = self._interfaces.nic_or_reason(vip)
         if host.is_drained:
             return DRAINED
-        if self._me in self._nicknames_to_peers(request.owner_policy.excluded):
+        if self._local_peer in self._nicknames_to_peers(request.owner_policy.excluded):
             return EXCLUDED
         if nic == NO_INTERFACE and self._settings.bgp_peers and request.allows_bgp:
             return BY_BGP
@@ -378,12 +378,12 @@ class VipController:
         claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer in reachable}
         if self._are_backends_unreachable(vip) and any(claim.ineligibility == PARTITIONED for claim in claims.values()):
             return PARTITIONED  # `_handle_dad_probe` has proved the partition, on this host or on a peer on this side
-        errors = [error for source, error in host.nft_table_errors.items() if vip in self._requests.get(source, ())]
+        errors = [error for source, error in host.nft_table_errors.items() if vip in self._requests_by_feature.get(source, ())]
         return (
             forwarding_ineligibility_reason(vip, request, host, self._settings.ipalloc_default_subnet)
             or (Reason(ReasonCode.OTHER, (errors[0],)) if errors else None)
             or self._backoff_reason(vip)
-            or default_route_ineligibility(vip, host, (claim for peer, claim in claims.items() if peer != self._me))
+            or default_route_ineligibility(vip, host, (claim for peer, claim in claims.items() if peer != self._local_peer))
         )
 
     def _are_backends_unreachable(self, vip: IPAddress) -> bool:
@@ -412,7 +412,7 @@ class VipController:
         if trio.current_time() >= until or is_peer:
             del self._backoffs[vip]
             return None
-        self._election.trigger_at(until)
+        self._election_reconciler.trigger_at(until)
         return reason
 
     # --- election ------------------------------------------------------------------------------------------------
@@ -428,11 +428,11 @@ class VipController:
                 self._adopted_vips = dict.fromkeys(self.owned_vips(), trio.current_time() + ADOPTION_S)
                 for vip in self._adopted_vips:
                     log.info("adopted a VIP of the previous router process", extra=fields(address=vip))
-                for reconciler in (self._election, self._renewal, self._detector.reconciler):
+                for reconciler in (self._election_reconciler, self._renewal_reconciler, self._failure_detector.reconciler):
                     self._nursery.start_soon(reconciler.run)
                 task_status.started()
-                await self._synced.wait()
-                self._election.trigger()
+                await self._initial_sync.wait()
+                self._election_reconciler.trigger()
                 await trio.sleep_forever()
 
     async def shut_down(self) -> None:
@@ -471,22 +471,22 @@ class VipController:
         self._adopted_vips = {
             vip: until for vip, until in self._adopted_vips.items() if now < until and vip in self.owned_vips()
         }
-        self._election.trigger_at(min(self._adopted_vips.values(), default=inf))
+        self._election_reconciler.trigger_at(min(self._adopted_vips.values(), default=inf))
         self._withdraw_claims(
             {*self._claims.claimed_vips(), *self.owned_vips()}
             - {*requested, *self._adopted_vips, *self.kept_vips, *self._kept_routes}
         )
         if requested or self._adopted_vips:
-            self._renewal.trigger_at(ceil(now) + 1)
+            self._renewal_reconciler.trigger_at(ceil(now) + 1)
             self._interfaces.refresh()
             self._publish_host_entry()
-            self._host = host = self._read_host_state()
+            self._host_state = host = self._read_host_state()
             for vip in self._adopted_vips:
                 self._claim_adopted_vip(vip, host)
         owned = self.owned_vips()
         actions = {vip: self._elect_vip_owner(vip, host, is_owned=vip in owned) for vip in requested}
         self._release_vips({vip for vip, action in actions.items() if action is ElectionAction.RELEASE})
-        self._detector.set_monitored_vips(
+        self._failure_detector.set_monitored_vips(
             self._group_monitored_vips(vip for vip, action in actions.items() if action is ElectionAction.MONITOR)
         )
         self._record_vip_owners()
@@ -500,10 +500,10 @@ class VipController:
 
         The claim does not wait for the sync, because peers that restart at the same time would elect another owner.
         """
-        claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer != self._me}
+        claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer != self._local_peer}
         if owner_of(vip, claims) in self._reachable_peers():
             self._claims.publish(vip, None)
-        elif claimant_of(vip, self._claims.for_vip(vip)) != self._me:
+        elif claimant_of(vip, self._claims.for_vip(vip)) != self._local_peer:
             term = election.next_term(claims) + 1  # outranks a peer that claims the VIP at the same time
             has_default_route = vip.version in host.default_route_ip_versions
             self._claims.publish(vip, VipClaim(term, is_owner=True, has_default_route=has_default_route))
@@ -511,7 +511,7 @@ class VipController:
     def _elect_vip_owner(self, vip: IPAddress, host: HostEligibilityState, *, is_owned: bool) -> ElectionAction:
         """Publish this host's claim for a VIP, and return the next action. The caller releases the VIP."""
         if vip in self._adopted_vips:
-            if not self._synced.is_set():
+            if not self._initial_sync.is_set():
                 return ElectionAction.NONE
             del self._adopted_vips[vip]
         claim = replace(
@@ -532,7 +532,7 @@ class VipController:
         if vip not in self._merged_requests or self._is_stopping:
             return ElectionAction.RELEASE
         return election.decide_action(
-            vip, self._me, self._claims.for_vip(vip), self._reachable_peers(), self._preferred_owners(vip)
+            vip, self._local_peer, self._claims.for_vip(vip), self._reachable_peers(), self._preferred_owners(vip)
         )
 
     def _record_vip_owners(self) -> None:
@@ -546,8 +546,8 @@ class VipController:
         successors = {}
         for vip in self.owned_vips().intersection(vips, self._merged_requests):
             claims = self._claims.for_vip(vip)
-            order = rank_candidates(vip, claims, self._reachable_peers() - {self._me}, self._preferred_owners(vip))
-            if order and claimant_of(vip, claims) == self._me:
+            order = rank_candidates(vip, claims, self._reachable_peers() - {self._local_peer}, self._preferred_owners(vip))
+            if order and claimant_of(vip, claims) == self._local_peer:
                 successors[vip] = {order[0]}
         return successors
 
@@ -574,7 +574,7 @@ class VipController:
             await trio.sleep(RENEWAL_S)
         finally:
             self._moving_vips -= successors.keys()
-            self._election.trigger()
+            self._election_reconciler.trigger()
 
     async def _finish_handover(self, vips: Collection[IPAddress]) -> None:
         """Wait for the new owners of released VIPs, and send them the connections that began in the meantime."""
@@ -625,7 +625,7 @@ class VipController:
             self._backoffs[vip] = Reason(ReasonCode.OTHER, (str(exc),)), trio.current_time() + BACKOFF_S
         finally:
             self._acquiring_vips.discard(vip)
-            self._election.trigger()
+            self._election_reconciler.trigger()
 
     async def _probe_vip_is_free(self, vip: IPAddress) -> bool:
         """Probe a VIP by ARP or NDP before acquiring it; return whether no other machine uses it.
@@ -652,21 +652,21 @@ class VipController:
     def _record_conflict(self, vip: IPAddress, mac: str) -> None:
         log.warning("address conflict: another machine on the LAN is using a VIP", extra=fields(address=vip, mac=mac))
         self._backoffs[vip] = Reason(ReasonCode.ADDRESS_CONFLICT, (mac,)), trio.current_time() + BACKOFF_S
-        self._election.trigger()
+        self._election_reconciler.trigger()
 
     async def _renew_vips(self) -> None:
         """Renew the VIP lease, resolve address conflicts, and rerun the election if eligibility has changed."""
         owned = self.owned_vips()
         if not (self._merged_requests or owned):
             return
-        self._renewal.trigger_at(int(trio.current_time()) + RENEWAL_S)  # a whole second, to share a wake-up
+        self._renewal_reconciler.trigger_at(int(trio.current_time()) + RENEWAL_S)  # a whole second, to share a wake-up
         try:
             self._refresh_interfaces()
             for vip, mac in self._interfaces.renew_vips().items():
                 self._resolve_conflict(vip, mac)
         finally:
-            if self.owned_vips() != owned or self._read_host_state() != self._host:
-                self._election.trigger()
+            if self.owned_vips() != owned or self._read_host_state() != self._host_state:
+                self._election_reconciler.trigger()
 
     def _resolve_conflict(self, vip: IPAddress, mac: str) -> None:
         """Resolve an address conflict for an owned VIP. Between reachable peers, the higher election term wins."""
@@ -674,7 +674,7 @@ class VipController:
         if peer is None:
             self._record_conflict(vip, mac)
             return
-        both = frozenset({self._me, peer})
+        both = frozenset({self._local_peer, peer})
         if (
             peer not in self._reachable_peers()
             and rank_candidates(vip, dict.fromkeys(both, VipClaim()), both)[0] == peer

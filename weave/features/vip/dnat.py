@@ -75,13 +75,13 @@ class DnatController:
         self._ranges = tuple(ranges)
         self._bridge = bridge
         self._mesh = mesh
-        self._me = me
+        self._local_peer = me
         self._vips = vips
         self._endpoints = endpoints
         self._attachments = attachments
         self._were_idle: set[IPAddress] = set()
         """The former backends that had no open connections at the last check."""
-        self._idle: set[IPAddress] = set()
+        self._idle_backends: set[IPAddress] = set()
         """The former backends that the next reconcile removes from the return path."""
         self.on_vips = Hook[[frozenset[IPAddress]]]()
         """Called with all external IPs when a frontend is added or removed."""
@@ -92,15 +92,15 @@ class DnatController:
         """None while the tables of the previous router process must stay unchanged."""
         self._applied_path: ReturnPathConfig | None = None
         self._awaits_snat = False
-        self._unreachable = UnreachableHosts()
+        self._unreachable_hosts = UnreachableHosts()
         self._relayed_owners: Mapping[IPAddress, PeerName | None] = {}
         """The VIP owners at the last reconcile."""
-        self._dnat = LoadBalancerTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
+        self._dnat_table = LoadBalancerTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
         self.return_tables = ManagedTable(
             "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._build_return_tables, impact=IMPACT
         )
-        self._dnat.restore_after(self.return_tables)  # the first packet of a connection fixes its SNAT
-        self._relay = ManagedTable(
+        self._dnat_table.restore_after(self.return_tables)  # the first packet of a connection fixes its SNAT
+        self._relay_table = ManagedTable(
             "external-ips-relay",
             [*RELAYS.values()],
             self._relay_tables,
@@ -129,7 +129,7 @@ class DnatController:
         self.return_tables.on_applied.subscribe(self._zone_repair.trigger)
         vips.subscribe(self._owners_changed)
         vips.handover.on_udp_imported.subscribe(self._rebalance_imported_flows)
-        vips.handover.on_incoming.subscribe(self._dnat.drop_untracked_during_handover)
+        vips.handover.on_incoming.subscribe(self._dnat_table.drop_untracked_during_handover)
 
     @property
     def component(self) -> Component:
@@ -139,9 +139,9 @@ class DnatController:
             peers_changed=self._peers_changed,
             containers_changed=self.containers_changed,
             tasks=(
-                self._dnat.run,
+                self._dnat_table.run,
                 self.return_tables.run,
-                self._relay.run,
+                self._relay_table.run,
                 self.reconciler.run,
                 self._conntrack.run,
                 self._former_check.run,
@@ -182,20 +182,20 @@ class DnatController:
 
     def vips_with_backend(self, addresses: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs that the loaded rules DNAT to any of these addresses."""
-        return self._dnat.vips_with_backend(addresses)
+        return self._dnat_table.vips_with_backend(addresses)
 
     def is_applied(self) -> bool:
         """Return whether the loaded rules are up to date."""
-        return not self._registry.has_changes and not self._awaits_snat and self._dnat.is_applied
+        return not self._registry.has_changes and not self._awaits_snat and self._dnat_table.is_applied
 
     async def _reconcile(self) -> None:
-        if self._return_path is None and self._pending_sources and self._dnat.exists():
+        if self._return_path is None and self._pending_sources and self._dnat_table.exists():
             return
         changes = self._registry.take_changes()
         before = self._return_path
         self._return_path = path = self._compute_return_path(changes)
         self._relayed_owners = self._vip_owners()
-        self._relay.trigger()
+        self._relay_table.trigger()
         if before is None or before.backends_by_frontend.keys() != path.backends_by_frontend.keys():
             self.on_vips(frozenset(frontend.address for frontend in path.backends_by_frontend))
         # The first packet of a connection fixes its SNAT, so the SNAT rules must be loaded before the DNAT rules.
@@ -209,17 +209,17 @@ class DnatController:
                 await self._apply_return_path()
         finally:
             self._awaits_snat = False
-            self._dnat.update(assign_changed_pools(changes))
+            self._dnat_table.update(assign_changed_pools(changes))
         await self._apply_return_path()
-        await self._dnat.wait_until_applied()
+        await self._dnat_table.wait_until_applied()
         self._conntrack.trigger()
 
     def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
         pools = self._registry.pools
         changed = {*changes, *self._backends.former_backends}
-        self._backends.forget_idle_backends(self._idle)
-        self._idle = set()
+        self._backends.forget_idle_backends(self._idle_backends)
+        self._idle_backends = set()
         self._backends.update(changes)
         if self._backends.former_backends:
             self._backends.prune_removed_containers(self._container_addresses())
@@ -235,7 +235,7 @@ class DnatController:
             frozenset(address for pool in pools.values() for address in pool.masqueraded_backends),
             self._ranges,
             self._bridge,
-            bridge_mac(self._me),
+            bridge_mac(self._local_peer),
             self._failed_ingress_macs(),
         )
 
@@ -256,7 +256,7 @@ class DnatController:
             return None if self._return_path is None else []
         return relay_tables(
             find_relays(
-                self._return_path.backends_by_frontend, self._vip_owners(), self._me, *self._map_endpoints_to_hosts()
+                self._return_path.backends_by_frontend, self._vip_owners(), self._local_peer, *self._map_endpoints_to_hosts()
             ),
             self._ranges,
             self._bridge,
@@ -264,14 +264,14 @@ class DnatController:
 
     def _map_endpoints_to_hosts(self) -> tuple[dict[IPAddress, str], dict[tuple[str, int], IPAddress]]:
         """Return two maps: container IP to host, and (host, IP version) to that host's on-link bridge address."""
-        endpoints = [(endpoint.peer or self._me, endpoint) for endpoint in self._endpoints()]
+        endpoints = [(endpoint.peer or self._local_peer, endpoint) for endpoint in self._endpoints()]
         bridges = [
             (peer, address)
             for peer, endpoint in endpoints
             if endpoint.container == EXPOSE_OWNER_ID
             for address in endpoint.addresses
         ]
-        on_link = {address.network for peer, address in bridges if peer == self._me}
+        on_link = {address.network for peer, address in bridges if peer == self._local_peer}
         return (
             {address.ip: peer for peer, endpoint in endpoints for address in endpoint.addresses},
             {(peer, address.version): address.ip for peer, address in bridges if address.network in on_link},
@@ -317,9 +317,9 @@ class DnatController:
         if idle:
             idle -= await find_connected_backends(former, self._attachments())
             self._former_check.trigger()
-        self._idle = idle & self._were_idle
-        self._were_idle = idle - self._idle
-        if self._idle:
+        self._idle_backends = idle & self._were_idle
+        self._were_idle = idle - self._idle_backends
+        if self._idle_backends:
             self.reconciler.trigger()
 
     def _container_addresses(self) -> Collection[IPAddress]:
@@ -333,7 +333,7 @@ class DnatController:
         self._conntrack.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
 
     def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        self._unreachable.update([peer.name for peer in self._mesh.core.peers()], reachable, trio.current_time())
+        self._unreachable_hosts.update([peer.name for peer in self._mesh.core.peers()], reachable, trio.current_time())
         self._owners_changed()
 
     def _owners_changed(self) -> None:
@@ -355,10 +355,10 @@ class DnatController:
         owners = self._vip_owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.superseded_owners, owners))
         advertisers = frozenset[PeerName]().union(*map(self._vips.bgp_advertisers, owners))
-        dead = self._unreachable.dead_ingress_hosts(
+        dead = self._unreachable_hosts.dead_ingress_hosts(
             {*filter(None, owners.values())}, superseded, trio.current_time(), advertisers
         )
-        return frozenset(map(bridge_mac, dead - {self._me}))
+        return frozenset(map(bridge_mac, dead - {self._local_peer}))
 
 
 def _end_stale_connections(snapshot: BackendPoolSnapshot) -> None:

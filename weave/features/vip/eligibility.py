@@ -73,21 +73,21 @@ class LanSnapshot:
             if self._interface_name(address) != IPVS_DEVICE
         }
         """The host's permanent addresses, with the interface name."""
-        self._connected = [
+        self._connected_addresses = [
             address for address in present if address.scope == RT_SCOPE_UNIVERSE and address.interface.ip in self.local
         ]
-        self._subnets = [(address.interface.network, address) for address in self._connected]
+        self._subnets = [(address.interface.network, address) for address in self._connected_addresses]
         self._subnets += [
             (route.destination, address)
             for route in routes
-            for address in self._connected
+            for address in self._connected_addresses
             if route.gateway is None
             and route.destination.prefixlen
             and (route.ifindex, route.destination.version) == (address.ifindex, address.interface.version)
             and address.interface.network.num_addresses == 1
             and address.interface.ip in route.destination
         ]
-        addressed = [self._devices[address.ifindex] for address in self._connected]
+        addressed = [self._devices[address.ifindex] for address in self._connected_addresses]
         self.macs = tuple(
             dict.fromkeys(
                 device.mac

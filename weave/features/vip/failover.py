@@ -88,17 +88,17 @@ class FailureDetector:
         `is_answered` returns whether this host claims a VIP or gets a reply when it probes the VIP.
         """
         self._mesh = mesh
-        self._me = me
+        self._local_peer = me
         self._interfaces = interfaces
         self._is_answered = is_answered
         self._on_failed = on_failed
-        self._watched: dict[MonitoredVipGroup, _ProbeState] = {}
+        self._probe_states: dict[MonitoredVipGroup, _ProbeState] = {}
         self.rpc = RpcChannel(mesh, CHANNEL, self._answer_probe_request)
         self.reconciler = Reconciler("vip-monitor", self._monitor_owners, impact="VIPs may not fail over to this host")
 
     def set_monitored_vips(self, groups: Sequence[MonitoredVipGroup]) -> None:
         """Replace the groups of VIPs whose owners this host monitors."""
-        self._watched = {group: self._watched.get(group) or _ProbeState() for group in groups}
+        self._probe_states = {group: self._probe_states.get(group) or _ProbeState() for group in groups}
         if groups:
             self.reconciler.trigger_at(trio.current_time() + MONITOR_INTERVAL_S)
 
@@ -112,14 +112,14 @@ class FailureDetector:
         return bool(failures) or any(reply.get("lan") is not False for reply in results.values())
 
     def _reachable_peers(self) -> frozenset[PeerName]:
-        return frozenset(self._mesh.core.reachable_peers()) - {self._me}
+        return frozenset(self._mesh.core.reachable_peers()) - {self._local_peer}
 
     async def _monitor_owners(self) -> None:
-        suspects = [(group, probes) for group, probes in self._watched.items() if self._probe_owner(group, probes)]
+        suspects = [(group, probes) for group, probes in self._probe_states.items() if self._probe_owner(group, probes)]
         now = trio.current_time()
-        if any(probes.missed_count for probes in self._watched.values()):
+        if any(probes.missed_count for probes in self._probe_states.values()):
             self.reconciler.trigger_at(now + RETRY_INTERVAL_S)
-        elif self._watched:  # on a fixed grid, to share wake-ups with the other timers
+        elif self._probe_states:  # on a fixed grid, to share wake-ups with the other timers
             self.reconciler.trigger_at((round(now / MONITOR_INTERVAL_S) + 1) * MONITOR_INTERVAL_S)
         if suspects:
             async with trio.open_nursery() as nursery:
@@ -154,7 +154,7 @@ class FailureDetector:
             lambda peer, _: self._request_probe(peer, group.vips[0]),
             CONFIRM_TIMEOUT_S,
         )
-        if is_failure_confirmed(witnesses, results) and group in self._watched:
+        if is_failure_confirmed(witnesses, results) and group in self._probe_states:
             self._on_failed(group)
 
     async def _is_owner_slow_but_alive(self, group: MonitoredVipGroup, probes: _ProbeState) -> bool:

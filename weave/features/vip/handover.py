@@ -88,7 +88,7 @@ class ConnectionHandover:
     ) -> None:
         """`ranges` are the container ranges."""
         self._mesh = mesh
-        self._me = me
+        self._local_peer = me
         self._ranges = ranges
         self._run_in_thread = run_in_thread
         self.on_incoming = Hook[[Collection[IPAddress]]]()
@@ -96,20 +96,20 @@ class ConnectionHandover:
         self.on_udp_imported = Hook[[]]()
         """Called when UDP flows have been copied to this host. Their backends may be draining already."""
         self._rpc = RpcChannel(mesh, CONNTRACK, self._handle_conntrack_request)
-        self._moved: dict[IPAddress, Set[PeerName]] = {}
+        self._receivers_by_vip: dict[IPAddress, Set[PeerName]] = {}
         """The other hosts that receive the packets of each VIP, while this host may have entries for the VIP."""
-        self._sent: set[tuple[PeerName, bytes]] = set()
+        self._sent_entries: set[tuple[PeerName, bytes]] = set()
         """The receiver and the key of each entry that the last `send_conntrack_entries` has copied."""
-        self._received: dict[IPAddress, set[FiveTuple]] = {}
+        self._received_connections: dict[IPAddress, set[FiveTuple]] = {}
         """The masqueraded TCP connections of each VIP that have arrived since the VIP's last handover."""
         self._inherited_vips: set[IPAddress] = set()
         """The VIPs that came with a handover. After a failover, only the previous owner has the idle connections."""
-        self._refresh = Reconciler(
+        self._refresh_reconciler = Reconciler(
             "vip-handover", self._refresh_entries, impact="connections that have moved to another host may stall"
         )
         self._acquired_vips: set[IPAddress] = set()
         """The VIPs that have moved to this host since the last cleanup."""
-        self._cleanup = Reconciler(
+        self._cleanup_reconciler = Reconciler(
             "vip-takeover", self._delete_shadowing_entries, impact="connections of an egress IP may stall"
         )
 
@@ -118,7 +118,7 @@ class ConnectionHandover:
         """Return the tasks and handlers that the router runs for handovers."""
         return Component(
             name="connection handover",
-            tasks=(self._rpc.run, self._refresh.run, self._cleanup.run),
+            tasks=(self._rpc.run, self._refresh_reconciler.run, self._cleanup_reconciler.run),
             message_handlers={CONNTRACK: self._rpc.receive_message},
             capabilities={CONNTRACK: True},
             refusal_counts=lambda: self._rpc.refused,
@@ -129,24 +129,24 @@ class ConnectionHandover:
         return frozenset(
             peer.name
             for peer in self._mesh.core.peers()
-            if peer.reachable and peer.name != self._me and peer.features.get(CONNTRACK) is True
+            if peer.reachable and peer.name != self._local_peer and peer.features.get(CONNTRACK) is True
         )
 
     def owner_changed(self, vip: IPAddress, owner: PeerName) -> None:
         """Record the new owner of a VIP. This also prepares this host's entries for a failback after a failover."""
-        if owner == self._me:
-            self._moved.pop(vip, None)
+        if owner == self._local_peer:
+            self._receivers_by_vip.pop(vip, None)
             self._acquired_vips.add(vip)
-            self._cleanup.trigger_at(trio.current_time() + SETTLE_S)
+            self._cleanup_reconciler.trigger_at(trio.current_time() + SETTLE_S)
         else:
-            self._moved[vip] = {owner}
+            self._receivers_by_vip[vip] = {owner}
             self._inherited_vips.discard(vip)
-            self._refresh.trigger()
+            self._refresh_reconciler.trigger()
 
     async def send_conntrack_entries(self, receivers: Receivers) -> None:
         """Copy this host's entries before the VIPs that it owns move."""
         for vip in receivers:
-            self._received.pop(vip, None)
+            self._received_connections.pop(vip, None)
         await self._send_conntrack_entries(
             receivers, is_first=True, with_copies=True, complete_vips=frozenset(self._inherited_vips)
         )
@@ -154,13 +154,13 @@ class ConnectionHandover:
     async def send_new_entries(self, receivers: Receivers) -> None:
         """Copy the entries that are newer than the last `send_conntrack_entries`, after VIPs have moved."""
         await self._send_conntrack_entries(receivers, is_first=False, with_copies=False)
-        self._sent = set()
+        self._sent_entries = set()
 
     async def exchange_conntrack_entries(
         self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
     ) -> None:
         """Make each sender send its entries to all receivers, because ECMP may move any connection."""
-        available = self.capable_peers() | {self._me}
+        available = self.capable_peers() | {self._local_peer}
         ordered = sorted(senders & available)
         targets = sorted(receivers & available)[:MAX_RECEIVERS]
 
@@ -173,7 +173,7 @@ class ConnectionHandover:
                     "copies": sender == ordered[0],  # all senders have the same copies
                 }
                 await (
-                    self._handle_conntrack_request(request) if sender == self._me else self._rpc.call(sender, request)
+                    self._handle_conntrack_request(request) if sender == self._local_peer else self._rpc.call(sender, request)
                 )
 
         _, errors = await call_all_hosts({sender: sender for sender in ordered}, ask, ROUND_TIMEOUT_S)
@@ -181,7 +181,7 @@ class ConnectionHandover:
 
     async def count_transit_connections(self) -> Counter[IPAddress]:
         """Count, for each VIP, the TCP connections that have moved but whose replies still pass this host."""
-        moved = dict(self._moved)
+        moved = dict(self._receivers_by_vip)
         if not moved:
             return Counter()
         entries = await self._run_in_thread(conntrack.filter_locally_masqueraded, await self._export_entries(moved))
@@ -206,7 +206,7 @@ class ConnectionHandover:
 
     async def _refresh_entries(self) -> None:
         if await self.count_transit_connections():
-            self._refresh.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
+            self._refresh_reconciler.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
 
     async def _export_entries(self, vips: Collection[IPAddress]) -> list[NatEntry]:
         return await self._run_in_thread(conntrack.export_entries, frozenset(vips), self._ranges)
@@ -218,7 +218,7 @@ class ConnectionHandover:
         self, receivers: Receivers, *, is_first: bool, with_copies: bool, complete_vips: Set[IPAddress] = frozenset()
     ) -> None:
         if is_first:
-            self._sent = set()
+            self._sent_entries = set()
         peers = self._capable_receivers(receivers)
         if not peers:
             return
@@ -231,19 +231,19 @@ class ConnectionHandover:
                     if with_copies or not is_unused_imported_entry(entry)
                 ]
         except (WeaveError, trio.TooSlowError) as exc:
-            self._log_errors({self._me: str(exc) or "reading conntrack timed out"})
+            self._log_errors({self._local_peer: str(exc) or "reading conntrack timed out"})
             return
 
         async def send_to(peer: PeerName, _name: str) -> None:
             unsent = [
-                entry for entry in entries if peer in receivers[vip_of(entry)] and (peer, entry.key) not in self._sent
+                entry for entry in entries if peer in receivers[vip_of(entry)] and (peer, entry.key) not in self._sent_entries
             ]
             for batch in _chunks(unsent, ENTRIES_PER_REQUEST):
                 reply = await self._rpc.call(peer, {"add": encode_entries(batch)})
                 if "error" in reply:
                     self._log_errors({peer: expect_str(reply["error"], "an error")})
                     return
-                self._sent.update((peer, entry.key) for entry in batch)
+                self._sent_entries.update((peer, entry.key) for entry in batch)
             for vips in _chunks([vip for vip in receivers if is_first and peer in receivers[vip]], VIPS_PER_REQUEST):
                 complete: list[Plain] = [vip.packed for vip in vips if vip in complete_vips]
                 await self._rpc.call(peer, {"incoming": [vip.packed for vip in vips], "complete": complete})
@@ -252,8 +252,8 @@ class ConnectionHandover:
             {peer: peer for peer in peers}, send_to, max(0.0, deadline - trio.current_time())
         )
         self._log_errors(errors)
-        self._moved |= {vip: hosts - {self._me} for vip, hosts in receivers.items()}
-        self._refresh.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
+        self._receivers_by_vip |= {vip: hosts - {self._local_peer} for vip, hosts in receivers.items()}
+        self._refresh_reconciler.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
 
     def _log_errors(self, errors: Mapping[str, str]) -> None:
         nicknames = self._mesh.core.nicknames() if errors else {}
@@ -267,15 +267,15 @@ class ConnectionHandover:
         """Expect the packets of these VIPs. For `complete_vips`, the owner has sent every open connection."""
         self.on_incoming(vips)
         self._inherited_vips.update(vips)
-        received = {five_tuple for vip in vips for five_tuple in self._received.pop(vip, ())}
-        if remote_vips := self._moved.keys() & complete_vips:
+        received = {five_tuple for vip in vips for five_tuple in self._received_connections.pop(vip, ())}
+        if remote_vips := self._receivers_by_vip.keys() & complete_vips:
             await self._run_in_thread(conntrack.delete_closed_entries, remote_vips, self._ranges, received)
 
     async def _handle_conntrack_request(self, request: Body) -> Mapping[str, Plain]:
         try:
             return await self._execute_request(request)
         except EnvironmentFailure as exc:
-            self._log_errors({self._me: str(exc)})
+            self._log_errors({self._local_peer: str(exc)})
             return {"error": "cannot update conntrack; see the log of that host"}
 
     async def _execute_request(self, request: Body) -> Mapping[str, Plain]:
@@ -283,7 +283,7 @@ class ConnectionHandover:
             entries = _parse_entries(request["add"])
             await self._run_in_thread(conntrack.import_entries, entries)
             for entry in filter(is_masqueraded_tcp, entries):
-                self._received.setdefault(entry.original_destination, set()).add(entry.original_tuple)
+                self._received_connections.setdefault(entry.original_destination, set()).add(entry.original_tuple)
             if any(entry.protocol == IPPROTO_UDP and entry.is_dnat for entry in entries):
                 self.on_udp_imported()
         elif "incoming" in request:

@@ -57,10 +57,10 @@ class VipInterfaces:
         self.prober = ArpNdpProber(lambda: self.lan.macs)
         self._nic_cache: dict[IPAddress, Nic | Reason] = {}
         """A cache of `nic_or_reason`."""
-        self._owned: dict[IPAddress, Nic] = {}
+        self._nic_by_owned_vip: dict[IPAddress, Nic] = {}
         self._expires_at = self._resync_at = -inf
         self._conflict_probes: dict[IPAddress, int] = {}
-        self._unprobed: list[IPAddress] = []
+        self._unprobed_vips: list[IPAddress] = []
         """The VIPs that remain in the current round of conflict probes."""
         self._listener: socket.socket | None = None
         self._is_stale = True
@@ -78,7 +78,7 @@ class VipInterfaces:
     @property
     def owned_vips(self) -> frozenset[IPAddress]:
         """Return the VIPs for which this host answers ARP and NDP."""
-        return frozenset(self._owned)
+        return frozenset(self._nic_by_owned_vip)
 
     def refresh(self) -> bool:
         """Reread the host's interfaces and reassign the owned VIPs to NICs. Return False if nothing has changed."""
@@ -91,8 +91,8 @@ class VipInterfaces:
         self._read_lan()
         self.prober.retain_sockets({nic for vip in known if (nic := self.nic(vip)) is not None})
         self._release_if_lease_expired()
-        before = self._owned
-        self._owned = {vip: nic for vip in self._owned if (nic := self.nic(vip)) is not None}
+        before = self._nic_by_owned_vip
+        self._nic_by_owned_vip = {vip: nic for vip in self._nic_by_owned_vip if (nic := self.nic(vip)) is not None}
         try:
             if before:
                 self._sync_kernel_state()
@@ -101,7 +101,7 @@ class VipInterfaces:
                 self.owned_vips
             )  # otherwise the same error would block every election, and the VIPs would stay
             raise
-        for vip, _ in self._owned.items() - before.items():
+        for vip, _ in self._nic_by_owned_vip.items() - before.items():
             self.announce(vip)
         self._is_stale = False
         self.on_lan_changed()
@@ -168,7 +168,7 @@ class VipInterfaces:
         probes = {vip: self.prober.send_probe(nic, vip) for vip, nic in nics.items()}
         if probes:
             await trio.sleep(PROBE_TIMEOUT_S)
-        self._owned = {vip: nic for vip, nic in nics.items() if self.prober.read_reply(nic, vip, probes[vip]) is None}
+        self._nic_by_owned_vip = {vip: nic for vip, nic in nics.items() if self.prober.read_reply(nic, vip, probes[vip]) is None}
         self._sync_kernel_state()
 
     def add_vip(self, vip: IPAddress) -> None:
@@ -177,7 +177,7 @@ class VipInterfaces:
         if nic is None:
             raise EnvironmentFailure(f"this host no longer has an interface in the subnet of {vip}")
         self._release_if_lease_expired()
-        self._owned[vip] = nic
+        self._nic_by_owned_vip[vip] = nic
         try:
             self._renew_lease()
             self._update_responder()
@@ -189,17 +189,17 @@ class VipInterfaces:
 
     def remove_vips(self, vips: Collection[IPAddress]) -> None:
         """Stop answering ARP and NDP for these owned VIPs."""
-        lan.remove_vips(self._netlink, {vip: self._owned[vip] for vip in vips}, self.lan.bridge_index)
+        lan.remove_vips(self._netlink, {vip: self._nic_by_owned_vip[vip] for vip in vips}, self.lan.bridge_index)
         for vip in vips:
-            del self._owned[vip]
+            del self._nic_by_owned_vip[vip]
             self._conflict_probes.pop(vip, None)
         self._update_responder()
         self._sync_ip_rules()
 
     async def keep_for_restart(self) -> None:
         """Let the kernel answer ARP and NDP for this host's VIPs until the next router process adopts the VIPs."""
-        kept = self._owned
-        self._owned = {}
+        kept = self._nic_by_owned_vip
+        self._nic_by_owned_vip = {}
         pending = {vip: nic for vip, nic in kept.items() if vip.version == 6}
         try:
             lan.extend_lease_for_restart(self._netlink, kept)
@@ -220,19 +220,19 @@ class VipInterfaces:
     def renew_vips(self) -> Mapping[IPAddress, str]:
         """Renew the lease of the owned VIPs. Return the VIPs in an address conflict, with the conflicting MAC."""
         self._release_if_lease_expired()
-        if not self._owned:
+        if not self._nic_by_owned_vip:
             return {}
         self._renew_lease()
         if trio.current_time() >= self._resync_at:
             self._sync_kernel_state()
             self._resync_at = trio.current_time() + RESYNC_S
-            for vip in self._owned:
+            for vip in self._nic_by_owned_vip:
                 self._announce_once(vip)
         return self._find_conflicts()
 
     def _release_if_lease_expired(self) -> None:
         """Release all VIPs if the router stalled past the lease expiry, because the VIPs may have failed over."""
-        if self._owned and trio.current_time() > self._expires_at:
+        if self._nic_by_owned_vip and trio.current_time() > self._expires_at:
             log.warning("the router was stalled and its VIP lease has expired; releasing all VIPs")
             self.remove_vips(self.owned_vips)
 
@@ -242,14 +242,14 @@ class VipInterfaces:
 
     def _sync_kernel_state(self) -> None:
         """Make the kernel's routes and proxy neighbour entries, and the ARP and NDP responder, match the owned VIPs."""
-        if self._owned:
+        if self._nic_by_owned_vip:
             self._renew_lease()
-        lan.add_vips(self._netlink, self._owned, self.lan.bridge_index)
+        lan.add_vips(self._netlink, self._nic_by_owned_vip, self.lan.bridge_index)
         self._update_responder()
         self._sync_ip_rules()
         lan.remove_stale_vips(
             self._netlink,
-            self._owned,
+            self._nic_by_owned_vip,
             self.lan.bridge_index,
             [
                 address
@@ -259,25 +259,25 @@ class VipInterfaces:
         )
 
     def _sync_ip_rules(self) -> None:
-        lan.sync_vip_rules(self._netlink, self._owned, self.lan.bridge_index)
+        lan.sync_vip_rules(self._netlink, self._nic_by_owned_vip, self.lan.bridge_index)
 
     def _update_responder(self) -> None:
         frames = {
             nic: FrameFilter.ARP_DAD if vip.version == 4 else FrameFilter.SOLICITATIONS
-            for vip, nic in self._owned.items()
+            for vip, nic in self._nic_by_owned_vip.items()
         }
         self._responder.listen(
             frames
             | {
-                self._owned[vip]: FrameFilter.ARP_REQUESTS
-                for vip in self.lan.on_ipvs & self._owned.keys()
+                self._nic_by_owned_vip[vip]: FrameFilter.ARP_REQUESTS
+                for vip in self.lan.on_ipvs & self._nic_by_owned_vip.keys()
                 if vip.version == 4
             }
         )
 
     def _should_answer(self, nic: Nic, query: NeighbourPacket) -> bool:
         if (
-            self._owned.get(query.address) != nic
+            self._nic_by_owned_vip.get(query.address) != nic
             or trio.current_time() > self._expires_at
             or query.mac in self.lan.macs
             or query.source == query.address
@@ -293,23 +293,23 @@ class VipInterfaces:
         Also send probes for the next batch of owned VIPs.
         """
         replies = {
-            vip: self.prober.read_reply(self._owned[vip], vip, number)
+            vip: self.prober.read_reply(self._nic_by_owned_vip[vip], vip, number)
             for vip, number in self._conflict_probes.items()
-            if vip in self._owned
+            if vip in self._nic_by_owned_vip
         }
-        self._unprobed = self._unprobed or [*self._owned]
-        chosen = self._unprobed[:PROBES_PER_RENEWAL]
-        self._unprobed = self._unprobed[PROBES_PER_RENEWAL:]
+        self._unprobed_vips = self._unprobed_vips or [*self._nic_by_owned_vip]
+        chosen = self._unprobed_vips[:PROBES_PER_RENEWAL]
+        self._unprobed_vips = self._unprobed_vips[PROBES_PER_RENEWAL:]
         self._conflict_probes = {
-            vip: self.prober.send_probe(self._owned[vip], vip) for vip in chosen if vip in self._owned
+            vip: self.prober.send_probe(self._nic_by_owned_vip[vip], vip) for vip in chosen if vip in self._nic_by_owned_vip
         }
         return {vip: reply.mac for vip, reply in replies.items() if reply is not None}
 
     def _announce_once(self, vip: IPAddress) -> None:
-        if vip not in self._owned or trio.current_time() > self._expires_at:
+        if vip not in self._nic_by_owned_vip or trio.current_time() > self._expires_at:
             return
         try:
-            self.prober.announce(self._owned[vip], vip)
+            self.prober.announce(self._nic_by_owned_vip[vip], vip)
         except EnvironmentFailure as exc:
             log.warning("cannot announce a VIP; neighbours may keep the previous owner's MAC", extra=fields(reason=exc))
 

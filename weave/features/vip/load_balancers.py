@@ -51,14 +51,14 @@ class LoadBalancers:
         self._dnat = dnat
         self._node = node
         self._nodes = nodes
-        self._reachable: frozenset[PeerName] = frozenset()
-        self._applied: frozenset[PeerName] = frozenset()
+        self._reachable_peers: frozenset[PeerName] = frozenset()
+        self._last_live_peers: frozenset[PeerName] = frozenset()
         """The peers that were alive when the pools were last computed."""
         self._usable_nodes: set[str] = set()
         self._services: dict[str, LoadBalancerService] = {}
-        self._is_complete = False
+        self._has_all_services = False
         """Whether the agent has sent a full sync since this router started."""
-        self._listed: set[str] = set()
+        self._services_seen_in_sync: set[str] = set()
         """The services that the current full sync has listed so far."""
         vips.subscribe(self._apply_services)
 
@@ -109,26 +109,26 @@ class LoadBalancers:
         """
         message = decode_config(data)
         if message.get_bool("begins"):
-            self._listed = set()
+            self._services_seen_in_sync = set()
         changed = {
             document.get_string("service"): (read_service(document), document)
             for document in message.object_list("changed", MAX_SERVICES)
         }
-        self._listed |= changed.keys()
+        self._services_seen_in_sync |= changed.keys()
         gone = {name for name in message.get_strings("gone") if name in self._services}
         if message.get_bool("ends"):
-            gone |= self._services.keys() - self._listed
-            self._is_complete = True
+            gone |= self._services.keys() - self._services_seen_in_sync
+            self._has_all_services = True
         await self._store_changes(
             {name: item for name, (service, item) in changed.items() if service != self._services.get(name)}, gone
         )
         self._services |= {name: service for name, (service, _) in changed.items()}
         for name in gone:
             del self._services[name]
-        if changed or gone or self._applied != self._live_peers:  # a failed host may have recovered
+        if changed or gone or self._last_live_peers != self._live_peers:  # a failed host may have recovered
             self._apply_services({*changed, *gone})
         return {
-            "complete": self._is_complete,
+            "complete": self._has_all_services,
             "held": sorted(map(str, self._vips.owned_vips())),
             "vacant": find_vips_without_eligible_host(self._vips.reports()),
         }
@@ -143,18 +143,18 @@ class LoadBalancers:
             await self._store.commit(rows)
 
     def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        self._reachable = reachable
+        self._reachable_peers = reachable
         self._apply_services()
 
     @property
     def _live_peers(self) -> frozenset[PeerName]:
-        return self._reachable - self._vips.failed_peers()
+        return self._reachable_peers - self._vips.failed_peers()
 
     def _apply_services(self, changed: Collection[str] = ()) -> None:
         services = [service for _, service in sorted(self._services.items())]
         nodes = self._nodes()
-        self._applied = self._live_peers
-        reachable = {self._node, *(name for peer, name in nodes.items() if peer in self._applied)}
+        self._last_live_peers = self._live_peers
+        reachable = {self._node, *(name for peer, name in nodes.items() if peer in self._last_live_peers)}
         for name in {*changed, *(self._services if reachable != self._usable_nodes else ())}:
             service = self._services.get(name)
             self._dnat.set_pools(name, {} if service is None else build_pools(service, self._node, reachable))

@@ -77,15 +77,15 @@ class ArpNdpProber:
         self._sockets: dict[Nic, socket.socket] = {}
         self._replies: dict[IPAddress, tuple[int, NeighbourPacket]] = {}
         """The last reply for each address, with the number of probes that had been sent when the reply was read."""
-        self._sent = 0
+        self._sent_probe_count = 0
 
     def send_probe(self, nic: Nic, address: IPAddress, *, with_dad: bool = False) -> int:
         """Send an ARP or NDP query for an address, and return the probe's number. `with_dad` adds a DAD query."""
         self._read_replies(nic)
-        self._sent += 1
+        self._sent_probe_count += 1
         for source in (nic.address, None) if with_dad else (nic.address,):
             self._send_frame(nic, arp_ndp.encode_query(nic.mac, address, source), "probe", address)
-        return self._sent
+        return self._sent_probe_count
 
     def read_reply(self, nic: Nic, address: IPAddress, probe: int) -> NeighbourPacket | None:
         """Return the ARP or NDP reply for `address` received since probe number `probe` was sent; None if none."""
@@ -116,7 +116,7 @@ class ArpNdpProber:
         for packet in _receive_packets(self._sockets[nic]) if nic in self._sockets else ():
             if packet.mac not in self._own_macs():
                 self._replies.pop(packet.address, None)
-                self._replies[packet.address] = self._sent, packet
+                self._replies[packet.address] = self._sent_probe_count, packet
                 if len(self._replies) > MAX_REPLIES:
                     del self._replies[next(iter(self._replies))]
 

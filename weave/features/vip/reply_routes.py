@@ -47,7 +47,7 @@ class ReplyRoutes:
         self._bgp_peers = bgp_peers
         self._vips: frozenset[IPAddress] | None = None
         """None while the state of the previous router process must stay unchanged."""
-        self._configured: Sequence[Uplink] = ()
+        self._configured_uplinks: Sequence[Uplink] = ()
         """The uplinks without learned gateways."""
         self._read_due = 0.0
         self._is_stale = False
@@ -95,11 +95,11 @@ class ReplyRoutes:
             self._read_due = 0.0
         if is_resync := now >= self._read_due:
             vips = self._vips
-            self._configured = await trio.to_thread.run_sync(self._read_uplinks, vips) if vips else ()
+            self._configured_uplinks = await trio.to_thread.run_sync(self._read_uplinks, vips) if vips else ()
             self._read_due = ceil(now + RESYNC_S)
         uplinks = [
             uplink if uplink.gateway else replace(uplink, gateway=self._learn_gateway(uplink))
-            for uplink in self._configured
+            for uplink in self._configured_uplinks
         ]
         if is_resync or uplinks != before:
             due = self._read_due

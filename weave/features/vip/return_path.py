@@ -14,15 +14,15 @@ class UnreachableHosts:
     """Tracks unreachable hosts, including hosts that have left the mesh permanently."""
 
     def __init__(self) -> None:
-        self._reachable: frozenset[PeerName] = frozenset()
+        self._reachable_peers: frozenset[PeerName] = frozenset()
         self._unreachable_since: dict[PeerName, float] = {}
 
     def update(self, known: Collection[PeerName], reachable: Collection[PeerName], now: float) -> None:
         """Record which hosts the mesh knows, and which of them are reachable."""
-        unreachable = {*known, *self._reachable, *self._unreachable_since} - {*reachable}
+        unreachable = {*known, *self._reachable_peers, *self._unreachable_since} - {*reachable}
         since = {peer: self._unreachable_since.get(peer, now) for peer in unreachable}
         self._unreachable_since = {peer: start for peer, start in since.items() if now < start + RETENTION_S}
-        self._reachable = frozenset(reachable)
+        self._reachable_peers = frozenset(reachable)
 
     def dead_ingress_hosts(
         self,

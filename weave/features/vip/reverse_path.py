@@ -42,7 +42,7 @@ class ReversePathRoute:
         self._bridge = bridge
         self._ranges = ranges
         self._vips = vips
-        self._installed: set[IPNetwork] = set()
+        self._ranges_with_rules: set[IPNetwork] = set()
         """The container ranges that may have rules. The rules of other ranges are left unchanged."""
         self._reconciler = Reconciler(
             "reverse-path",
@@ -58,29 +58,29 @@ class ReversePathRoute:
         return {network for network in self._ranges if network.version in versions}
 
     def _claims_changed(self) -> None:
-        if self._needed_ranges() != self._installed:
+        if self._needed_ranges() != self._ranges_with_rules:
             self._reconciler.trigger()
 
     async def _remove_leftover_rules(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the unneeded rules of the previous router process, once the features have requested their VIPs."""
         task_status.started()
         await trio.sleep(ADOPTION_S)
-        self._installed.update(self._ranges)
+        self._ranges_with_rules.update(self._ranges)
         self._reconciler.trigger()
 
     async def _reconcile(self) -> None:
         needed = self._needed_ranges()
-        self._installed |= needed
-        if not self._installed:
+        self._ranges_with_rules |= needed
+        if not self._ranges_with_rules:
             return
         with Netlink() as netlink:
-            sync_lookup_main_rules(netlink, needed, lambda network: network in self._installed)
+            sync_lookup_main_rules(netlink, needed, lambda network: network in self._ranges_with_rules)
         if ipv6_ranges := [network for network in needed if network.version == 6]:
             _add_rules_and_route(self._bridge, ipv6_ranges)
             self._reconciler.trigger_at(ceil(trio.current_time() + RESYNC_S))
-        elif any(network.version == 6 for network in self._installed):
+        elif any(network.version == 6 for network in self._ranges_with_rules):
             remove_reverse_path_route()
-        self._installed = needed
+        self._ranges_with_rules = needed
 
 
 def _add_rules_and_route(bridge: str, ranges: Sequence[IPNetwork]) -> None:

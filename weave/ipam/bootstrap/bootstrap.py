@@ -58,7 +58,7 @@ class RingBootstrap:
         self.free_space_hints: dict[PeerName, FreeSpaceEntry] = {}
         self.targets: frozenset[PeerName] = frozenset()
         """The peers that the operator configured this peer to connect to."""
-        self._joining: set[PeerName] = set()
+        self._yielding_peers: set[PeerName] = set()
         """The remote peers that yield to another ring."""
         self._local_peer = local_peer
         self._address_range = address_range
@@ -68,10 +68,10 @@ class RingBootstrap:
         self._rows = RowCodec(address_range)
         self._durable_vote = self.paxos.vote
         """The last stored vote. A vote without a promise need not be stored."""
-        self._published: dict[PeerName, InitialAllocation] = {}
-        self._observers: dict[PeerName, IPNetwork] = {}
+        self._allocations_by_peer: dict[PeerName, InitialAllocation] = {}
+        self._observer_ranges: dict[PeerName, IPNetwork] = {}
         self._other_ranges: dict[PeerName, IPNetwork] = {}
-        self._reachable: frozenset[PeerName] = frozenset()
+        self._reachable_peers: frozenset[PeerName] = frozenset()
 
     # --- events --------------------------------------------------------------------------------------------------
 
@@ -79,13 +79,13 @@ class RingBootstrap:
         """Process a peer's gossip entry about finding or creating the IPAM ring, such as a ring id or a Paxos vote."""
         match entry:
             case InitialAllocationEntry(initial):
-                _set_or_remove(self._published, peer, initial)
+                _set_or_remove(self._allocations_by_peer, peer, initial)
             case FreeSpaceEntry():
                 _set_or_remove(self.free_space_hints, peer, entry if entry.ring_id else None)
             case RingTiebreakEntry(is_yielding):
-                (self._joining.add if is_yielding else self._joining.discard)(peer)
+                (self._yielding_peers.add if is_yielding else self._yielding_peers.discard)(peer)
             case ObserverRingRequestEntry(network):
-                _set_or_remove(self._observers, peer, network)
+                _set_or_remove(self._observer_ranges, peer, network)
                 self._record_range_mismatch(peer, network)
             case VoteEntry(network, vote):
                 self._record_range_mismatch(peer, network)
@@ -96,7 +96,7 @@ class RingBootstrap:
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Update the set of reachable remote peers."""
-        self._reachable = reachable
+        self._reachable_peers = reachable
         self.paxos.peers_changed(reachable)
 
     # --- without a ring ------------------------------------------------------------------------------------------
@@ -107,7 +107,7 @@ class RingBootstrap:
         `is_needed` means that local requests are waiting for a ring. `is_synced` means that the startup sync is over,
         so an existing ring would have been discovered.
         """
-        is_observer_waiting = any(peer in self._reachable for peer in self._observers)
+        is_observer_waiting = any(peer in self._reachable_peers for peer in self._observer_ranges)
         self.paxos.set_ring_needed(is_needed and self.paxos.is_elector, is_observer_waiting, now)
         initial = self._choose_ring(is_synced)
         if initial is None and self._may_vote(is_synced):
@@ -171,11 +171,11 @@ class RingBootstrap:
         hold-off timer, and then publishes the allocation only if fewer than `SEED_COPIES` peers have published it.
         """
         copies = sum(
-            peer < self._local_peer and other.ring_id == local.ring_id for peer, other in self._published.items()
+            peer < self._local_peer and other.ring_id == local.ring_id for peer, other in self._allocations_by_peer.items()
         )
         if copies >= SEED_COPIES:
             return False
-        lower_peers = sum(peer < self._local_peer and peer in self._reachable for peer in local.peers)
+        lower_peers = sum(peer < self._local_peer and peer in self._reachable_peers for peer in local.peers)
         return is_published or not in_holdoff or (lower_peers < SEED_COPIES and self._local_peer in local.peers)
 
     def ring_precedence(
@@ -188,7 +188,7 @@ class RingBootstrap:
         All connected peers compute the same result.
         """
         members = self.ring_peers(ring.ring_id)
-        is_yielding = not self._joining.isdisjoint(members) or (is_local and self._yields_to_other_ring(ring))
+        is_yielding = not self._yielding_peers.isdisjoint(members) or (is_local and self._yields_to_other_ring(ring))
         return len(members) + is_local, not is_yielding, ring.tie_break_key
 
     def publish_ring_tiebreak(self, local: InitialAllocation) -> None:
@@ -219,7 +219,7 @@ class RingBootstrap:
             return False
         return any(
             self.free_space_hints[peer].ring_id != local.ring_id
-            for peer in self.targets & self._reachable
+            for peer in self.targets & self._reachable_peers
             if peer in self.free_space_hints
         )
 
@@ -233,7 +233,7 @@ class RingBootstrap:
     def ring_peers(self, ring_id: bytes) -> list[PeerName]:
         """Return the reachable peers that are known to run this ring, sorted."""
         return sorted(
-            peer for peer, hint in self.free_space_hints.items() if peer in self._reachable and hint.ring_id == ring_id
+            peer for peer, hint in self.free_space_hints.items() if peer in self._reachable_peers and hint.ring_id == ring_id
         )
 
     def peer_with_other_range(self) -> tuple[PeerName, IPNetwork] | None:
@@ -243,13 +243,13 @@ class RingBootstrap:
         for peer, hint in self.free_space_hints.items():
             if hint.ring_id in known and not self._matches_local_range(known[hint.ring_id]):
                 ranges[peer] = known[hint.ring_id].network
-        return min(((peer, network) for peer, network in ranges.items() if peer in self._reachable), default=None)
+        return min(((peer, network) for peer, network in ranges.items() if peer in self._reachable_peers), default=None)
 
     def _published_allocations(self) -> Iterable[InitialAllocation]:
-        return self._published.values()
+        return self._allocations_by_peer.values()
 
     def _live_ring_ids(self) -> set[bytes]:
-        return {hint.ring_id for peer, hint in self.free_space_hints.items() if peer in self._reachable}
+        return {hint.ring_id for peer, hint in self.free_space_hints.items() if peer in self._reachable_peers}
 
     def _matches_local_range(self, initial: InitialAllocation) -> bool:
         return initial.network == self._address_range.network

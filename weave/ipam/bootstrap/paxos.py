@@ -63,11 +63,11 @@ class Paxos:
         self._local_peer = local_peer
         self._rng = rng
         self._remote_votes: dict[PeerName, Vote] = {}
-        self._reachable: frozenset[PeerName] = frozenset()
+        self._reachable_peers: frozenset[PeerName] = frozenset()
         self._ballot = NO_BALLOT
         self._next_attempt = inf
         self._backoff = limits.ELECTION_RETRY_S
-        self._needed_at = inf
+        self._ring_needed_at = inf
         self._is_observer_waiting = False
 
     # --- events --------------------------------------------------------------------------------------------------
@@ -94,7 +94,7 @@ class Paxos:
 
     def peers_changed(self, reachable: frozenset[PeerName]) -> None:
         """Update the set of reachable remote peers."""
-        self._reachable = reachable
+        self._reachable_peers = reachable
 
     def set_ring_needed(self, is_needed: bool, is_observer_waiting: bool, now: float) -> None:
         """Set whether any request is waiting for the IPAM ring. Paxos ballots start only while a request waits."""
@@ -102,9 +102,9 @@ class Paxos:
         if self.vote.has_waiting_requests != is_needed:
             self.vote = replace(self.vote, has_waiting_requests=is_needed)
         if not self._is_ring_needed():
-            self._needed_at = self._next_attempt = inf
-        elif self._needed_at == inf:
-            self._needed_at = self._next_attempt = now
+            self._ring_needed_at = self._next_attempt = inf
+        elif self._ring_needed_at == inf:
+            self._ring_needed_at = self._next_attempt = now
 
     def step(self, now: float) -> None:
         """Run the acceptor and proposer steps that are possible; `vote` then contains the new local state."""
@@ -143,7 +143,7 @@ class Paxos:
 
     def voters(self) -> list[PeerName]:
         """Return the reachable peers that vote in the Paxos election, sorted."""
-        reachable = [peer for peer in self._remote_votes if peer in self._reachable]
+        reachable = [peer for peer in self._remote_votes if peer in self._reachable_peers]
         return sorted([*reachable, *([self._local_peer] if self.is_elector else [])])
 
     def decision(self) -> tuple[PeerName, ...] | None:
@@ -200,7 +200,7 @@ class Paxos:
         electors = self.voters()
         if len(electors) < self.quorum:
             return limits.ELECTION_RETRY_S  # `reschedule_ballot` is called when further electors appear
-        wait_until = self._needed_at
+        wait_until = self._ring_needed_at
         if len(electors) < self.vote.expected_voters:
             wait_until += limits.ELECTION_GRACE_S
         if electors[0] != self._local_peer:
@@ -209,7 +209,7 @@ class Paxos:
 
     def reschedule_ballot(self, now: float) -> None:
         """Re-evaluate when to start the first ballot, after the set of reachable voters has changed."""
-        if self._needed_at < inf and self._ballot == NO_BALLOT:
+        if self._ring_needed_at < inf and self._ballot == NO_BALLOT:
             self._next_attempt = min(self._next_attempt, now)
 
     def _propose_value(self) -> None:

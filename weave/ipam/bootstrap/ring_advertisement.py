@@ -26,8 +26,8 @@ class RingAdvertiser:
         space: AddressPool,
         outbox: PendingEffects,
     ) -> None:
-        self._initial = initial
-        self._encoded = encode_initial_allocation(initial)
+        self._initial_allocation = initial
+        self._encoded_allocation = encode_initial_allocation(initial)
         self._keys = keys
         self._bootstrap = bootstrap
         self._space = space
@@ -56,14 +56,14 @@ class RingAdvertiser:
         is_published = self._keys.initial in self._outbox.published
         self._in_holdoff = self._in_holdoff and now < self._holdoff_until
         if self._bootstrap.should_publish_initial_allocation(
-            self._initial, is_published=is_published, in_holdoff=self._in_holdoff
+            self._initial_allocation, is_published=is_published, in_holdoff=self._in_holdoff
         ):
-            self._outbox.publish(self._keys.initial, self._encoded)
+            self._outbox.publish(self._keys.initial, self._encoded_allocation)
         elif is_published:
             self._outbox.publish(self._keys.initial, None)
 
     def _free_space_hint(self) -> bytes:
-        return encode_free_space(self._initial.ring_id, self._space.free.total.bit_length())
+        return encode_free_space(self._initial_allocation.ring_id, self._space.free.total.bit_length())
 
     def _is_free_space_published(self) -> bool:
         return self._free_space_hint() == self._outbox.published.get(self._keys.hint)

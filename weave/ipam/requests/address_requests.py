@@ -56,7 +56,7 @@ class AddressRequests:
         self._outbox = outbox
         self._rows = RowCodec(address_range)
         self._networks: tuple[IPNetwork, ...] = ()
-        self._static: frozenset[int] = frozenset()
+        self._static_ips: frozenset[int] = frozenset()
 
     def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
         """Set the isolated subnets and the static IPs, which automatic allocation must skip.
@@ -66,7 +66,7 @@ class AddressRequests:
         """
         family = self._address_range.family
         self._networks = tuple(sorted(subnet for subnet in networks if subnet.version == family))
-        self._static = frozenset(int(address) for address in fixed if address.version == family)
+        self._static_ips = frozenset(int(address) for address in fixed if address.version == family)
 
     # --- checking ----------------------------------------------------------------------------------------------------
 
@@ -149,7 +149,7 @@ class AddressRequests:
                 last = int(network.broadcast_address)
                 if first <= address <= last:
                     return first, last + 1
-            return (address, address + 1) if address in self._static else None
+            return (address, address + 1) if address in self._static_ips else None
 
         return excluded
 

@@ -27,7 +27,7 @@ class SpaceGranter:
     ) -> None:
         self._local_peer = local_peer
         self._ownership = ownership
-        self._reachable = reachable
+        self._reachable_peers = reachable
         self._grants: OrderedDict[tuple[PeerName, int], GrantSpace] = OrderedDict()
 
     def answer(self, peer: PeerName, request: RequestSpace) -> GrantSpace | DenySpace:
@@ -85,7 +85,7 @@ class SpaceGranter:
         paired with the segment of the IPAM ring that contains the block.
         """
         space = self._ownership.space
-        others = self._reachable() - {peer}
+        others = self._reachable_peers() - {peer}
         for segment in self._ownership.segments:
             start = max(low, segment.start)
             end = min(high, segment.end)

@@ -72,7 +72,7 @@ class SpaceRequester:
         self._rng = rng
         self._searches: dict[Bounds, SpaceSearch] = {}
         self._in_use: frozenset[Bounds] = frozenset()
-        self._sent: OrderedDict[tuple[PeerName, int], Bounds] = OrderedDict()
+        self._sent_requests: OrderedDict[tuple[PeerName, int], Bounds] = OrderedDict()
 
     def set_needed_intervals(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
         """Set the address intervals to request from other peers. Requests that are already in progress continue.
@@ -110,7 +110,7 @@ class SpaceRequester:
         A peer that postpones the request has not reported whether it has free addresses, so the peer counts as not
         having answered.
         """
-        bounds = self._sent.pop((peer, nonce), None)
+        bounds = self._sent_requests.pop((peer, nonce), None)
         search = None if bounds is None else self._searches.get(bounds)
         if search is None:
             return bounds
@@ -171,6 +171,6 @@ class SpaceRequester:
         return max(weights)
 
     def _record_sent_request(self, peer: PeerName, nonce: int, bounds: Bounds) -> None:
-        self._sent[peer, nonce] = bounds
-        while len(self._sent) > limits.MAX_TRACKED_REQUESTS:
-            self._sent.popitem(last=False)
+        self._sent_requests[peer, nonce] = bounds
+        while len(self._sent_requests) > limits.MAX_TRACKED_REQUESTS:
+            self._sent_requests.popitem(last=False)

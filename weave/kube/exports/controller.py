@@ -55,26 +55,26 @@ class ServiceExports:
         self._services = Informer[Object](lambda service: {"spec": service.get("spec")})
         self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service)
         self._namespaces = Informer(lambda value: None if metadata(value).get("deletionTimestamp") else True)
-        self._sent: dict[str, Document] | None = None
+        self._synced_exports: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
-        self._refused: Mapping[str, str] = {}
-        self._sync = Reconciler(
+        self._refusal_reasons: Mapping[str, str] = {}
+        self._router_reconciler = Reconciler(
             "service-exports",
             self._sync_router,
             debounce_s=limits.ENDPOINTS_DEBOUNCE_S,
             resync_s=limits.NAMES_RESYNC_S,
             impact="cannot sync ServiceExports to the router",
         )
-        self._writer = Reconciler(
+        self._api_reconciler = Reconciler(
             "service-imports",
             self._write_exports_and_imports,
             resync_s=limits.POLL_ROUTER_S,
             impact="cannot update ServiceImports and the status of ServiceExports",
         )
-        self._exports.subscribe(lambda _: self._sync.trigger())
-        self._services.subscribe(lambda _: self._sync.trigger())
+        self._exports.subscribe(lambda _: self._router_reconciler.trigger())
+        self._services.subscribe(lambda _: self._router_reconciler.trigger())
         self._slices.subscribe(self._slices_changed)
-        nodes.subscribe(lambda _: self._sync.trigger())
+        nodes.subscribe(lambda _: self._router_reconciler.trigger())
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -85,32 +85,32 @@ class ServiceExports:
             nursery.start_soon(watch, SERVICES, self._services.apply)
             nursery.start_soon(watch, NAMESPACES, self._namespaces.apply)
             nursery.start_soon(watch_slices, self._client, self._slices.apply, self._rng)
-            nursery.start_soon(self._sync.run)
-            nursery.start_soon(self._writer.run)
+            nursery.start_soon(self._router_reconciler.run)
+            nursery.start_soon(self._api_reconciler.run)
 
     # --- exports -------------------------------------------------------------------------------------------------
 
     def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedSlice]]) -> None:
         exports = self._exports.snapshot()
-        if self._sent is None or any(
+        if self._synced_exports is None or any(
             endpoint_slice.service in exports for update in updates for endpoint_slice in update.old_and_new_values
         ):
-            self._sync.trigger()
+            self._router_reconciler.trigger()
 
     async def _sync_router(self) -> None:
         if not all(informer.is_synced for informer in (self._exports, self._services, self._slices, self._nodes)):
             return
         if not await self._router.is_ready():
-            self._sync.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
+            self._router_reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
             return
         desired = dict(self._export_documents())
-        sent, self._sent = self._sent, None  # if this pass fails halfway, the next pass does a full sync
+        sent, self._synced_exports = self._synced_exports, None  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
-            is_complete, self._refused = await self._router.send_exports(message)
+            is_complete, self._refusal_reasons = await self._router.send_exports(message)
         if is_complete:
-            self._sent = desired
+            self._synced_exports = desired
         else:  # the router has restarted
-            self._sync.trigger()
+            self._router_reconciler.trigger()
 
     def _export_documents(self) -> Iterator[tuple[str, Document]]:
         services = self._services.snapshot()
@@ -127,7 +127,7 @@ class ServiceExports:
 
     async def _write_exports_and_imports(self) -> None:
         delay = allocator_delay_s(self._node, self._nodes.snapshot())
-        if delay is None or self._sent is None or not (self._imports.is_synced and self._namespaces.is_synced):
+        if delay is None or self._synced_exports is None or not (self._imports.is_synced and self._namespaces.is_synced):
             return
         await trio.sleep(delay)
         if not await self._router.is_ready() or not (report := await self._router.imports())["Synced"]:
@@ -165,7 +165,7 @@ class ServiceExports:
                     services.get(key),
                     imported.get(key),
                     self._cluster,
-                    self._refused.get(key, ""),
+                    self._refusal_reasons.get(key, ""),
                     rfc3339_now(),
                 ),
             )

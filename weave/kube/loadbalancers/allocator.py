@@ -86,7 +86,7 @@ class ExternalIpAllocator:
         self._services = services
         self._nodes = nodes
         self._events = events
-        self._record = SingleKeyConfigMap(client, namespace, NAME, KEY)
+        self._allocation_config_map = SingleKeyConfigMap(client, namespace, NAME, KEY)
         self._warning_reported_at: dict[tuple[str, str], float] = {}
         """The time at which each current warning was reported, by service key and message."""
         self.reconciler = Reconciler(
@@ -113,7 +113,7 @@ class ExternalIpAllocator:
 
     async def _allocate(self, services: _Services) -> bool:
         """Allocate external IPs, and update the allocation record and services; return False on a write conflict."""
-        stored = await self._record.read()
+        stored = await self._allocation_config_map.read()
         before = decode_allocations(stored.content)
         requests, decision = await self._compute_allocations(services, before)
         withdrawn = [
@@ -122,7 +122,7 @@ class ExternalIpAllocator:
         ]
         if not all(withdrawn):
             return False
-        if decision.record != before and not await self._record.write(
+        if decision.record != before and not await self._allocation_config_map.write(
             encode_allocations(decision.record), stored.resource_version
         ):
             return False

@@ -53,11 +53,11 @@ class LoadBalancerController:
         self._events = EventPoster(client, COMPONENT, options.node)
         self._services = Informer(keep_if_load_balancer)
         self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service)
-        self._desired: dict[str, Document] | None = None
+        self._desired_services: dict[str, Document] | None = None
         """The cached documents of the services; None after a service or one of its endpoints has changed."""
-        self._sent: dict[str, Document] | None = None
+        self._synced_services: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
-        self._announced: frozenset[str] = frozenset()
+        self._announced_ips: frozenset[str] = frozenset()
         self._unannounced_since: dict[str, float] = {}
         """The time at which each VIP lost its last eligible node. It is moved forward after each event."""
         self._reconciler = Reconciler(
@@ -108,7 +108,7 @@ class LoadBalancerController:
             self._invalidate_desired_services()
 
     def _invalidate_desired_services(self) -> None:
-        self._desired = None
+        self._desired_services = None
         self._reconciler.trigger()
 
     async def _clear_router_services(self) -> None:
@@ -121,16 +121,16 @@ class LoadBalancerController:
         if not (all(informer.is_synced for informer in informers) and await self._router.is_ready()):
             return
         services = self._services.snapshot()
-        if self._desired is None:
-            self._desired = self._service_documents(services)
-        desired = self._desired
-        sent, self._sent = self._sent, None  # if this pass fails halfway, the next pass does a full sync
+        if self._desired_services is None:
+            self._desired_services = self._service_documents(services)
+        desired = self._desired_services
+        sent, self._synced_services = self._synced_services, None  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             state = await self._router.send_load_balancers(message)
         if not state.has_all_services:  # the router has restarted
             self._reconciler.trigger()
             return
-        self._sent = desired
+        self._synced_services = desired
         self._post_announced_events(services, state.announced_ips)
         self._post_unannounced_events(services, state.unannounced_reasons)
 
@@ -142,8 +142,8 @@ class LoadBalancerController:
 
     def _post_announced_events(self, services: Mapping[str, Object], addresses: frozenset[str]) -> None:
         """Create an event on each service whose IP this node has started to announce."""
-        new = addresses - self._announced
-        self._announced = addresses
+        new = addresses - self._announced_ips
+        self._announced_ips = addresses
         for service in services.values() if new else ():
             if any(str(address) in new for address in status_addresses(service)):
                 self._events.report(announced_event(service, self._options.node, str(trio.current_time())))

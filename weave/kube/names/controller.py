@@ -53,12 +53,12 @@ class StubZoneController:
                 options.dns.domain, options.ranges, options.dns.addresses, has_clusterset=bool(options.dns.cluster_name)
             ),
         )
-        self._account = UninstallServiceAccount(client, options.namespace)
+        self._service_account = UninstallServiceAccount(client, options.namespace)
         self._has_coredns = True
         self._zone = Reconciler(
             "stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS", max_backoff_s=inf
         )
-        self._renewal = Reconciler(
+        self._account_reconciler = Reconciler(
             "cleanup-account",
             self._reconcile_cleanup_account,
             max_backoff_s=inf,
@@ -73,12 +73,12 @@ class StubZoneController:
         if self._has_uninstall_hook:
             await self._zone.run()
         if not self._is_enabled:
-            await self._account.delete()
+            await self._service_account.delete()
             await self._zone.run()
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._zone.run)
-                await self._renewal.run()
+                await self._account_reconciler.run()
         finally:
             with trio.move_on_after(limits.CLEANUP_S, shield=True):
                 try:
@@ -102,7 +102,7 @@ class StubZoneController:
             interval = inf
         finally:
             self._zone.trigger_at(trio.current_time() + interval * self._rng.uniform(0.5, 1.0))
-            self._renewal.trigger()
+            self._account_reconciler.trigger()
         if self._is_enabled and had_coredns and not self._has_coredns:
             log.info(
                 "no CoreDNS configuration found; configure the cluster DNS to forward weave's domain",
@@ -112,17 +112,17 @@ class StubZoneController:
     async def _reconcile_cleanup_account(self) -> None:
         if self._has_coredns:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                await self._account.ensure()
+                await self._service_account.ensure()
 
     async def _clean_up(self) -> None:
         """Remove the stub zone with weave's service account, or with the cleanup account if that fails."""
         try:
             await self._remove_stub_zone(self._editor)
         except WeaveError:
-            if self._account.client is None:
+            if self._service_account.client is None:
                 raise
             try:
-                await self._remove_stub_zone(self._editor.with_client(self._account.client))
+                await self._remove_stub_zone(self._editor.with_client(self._service_account.client))
             except ApiFailure as failure:
                 if failure.status not in DENIED:
                     raise
@@ -131,7 +131,7 @@ class StubZoneController:
     async def _remove_stub_zone(self, editor: StubZoneEditor) -> None:
         if await editor.is_weave_being_uninstalled(self._namespace):
             await editor.remove()
-            await self._account.delete()
+            await self._service_account.delete()
 
 
 async def run_dns(
@@ -210,9 +210,9 @@ class ClusterDnsSync:
         self.services = Informer(keep_unparsed)
         self.slices = Informer(keep_unparsed, index=service_of)
         self._router = router
-        self._documents: dict[str, dict[str, Document]] = {}
+        self._documents_by_service: dict[str, dict[str, Document]] = {}
         """The cached documents of each service. A change of the service or its endpoints evicts the entry."""
-        self._sent: dict[tuple[str, int], dict[str, Document]] = {}
+        self._synced_services: dict[tuple[str, int], dict[str, Document]] = {}
         """The service documents that were sent to the router, keyed by the router's incarnation."""
         self.services.subscribe(lambda updates: self._evict_cached_documents(update.key for update in updates))
         self.slices.subscribe(
@@ -238,18 +238,18 @@ class ClusterDnsSync:
     def desired_documents(self) -> dict[str, Document]:
         """Return the DNS data of all services, to be synced to the router."""
         for key, service in self.services.snapshot().items():
-            if key not in self._documents:
-                self._documents[key] = service_dns_json_chunks(key, service, self.slices.lookup_by_index(key))
-        return {key: document for documents in self._documents.values() for key, document in documents.items()}
+            if key not in self._documents_by_service:
+                self._documents_by_service[key] = service_dns_json_chunks(key, service, self.slices.lookup_by_index(key))
+        return {key: document for documents in self._documents_by_service.values() for key, document in documents.items()}
 
     def _evict_cached_documents(self, services: Iterable[str]) -> None:
         for key in services:
-            self._documents.pop(key, None)
+            self._documents_by_service.pop(key, None)
 
     async def _sync(self) -> None:
-        sent, self._sent = self._sent, {}  # if this pass fails halfway, the next pass does a full sync
+        sent, self._synced_services = self._synced_services, {}  # if this pass fails halfway, the next pass does a full sync
         incarnation = await self._router.incarnation()
         desired = self.desired_documents()
         for message in delta_messages(desired, sent.get(incarnation)):
             await self._router.send_services(message)
-        self._sent = {incarnation: desired}
+        self._synced_services = {incarnation: desired}

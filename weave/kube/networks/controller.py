@@ -198,15 +198,15 @@ class PodNetworks:
         self._pods = pods
         self._definitions = Informer(keep_unparsed)
         self._namespaces = Informer(keep_unparsed)
-        self._sent: dict[str, Document] | None = None
+        self._synced_pods: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
-        self._interfaces = Reconciler(
+        self._interface_reconciler = Reconciler(
             "pod-interfaces",
             self._sync,
             resync_s=limits.POLL_ROUTER_S,
             impact="cannot sync the interfaces of pods to the router",
         )
-        self._statuses = Reconciler(
+        self._status_reconciler = Reconciler(
             "network-status",
             self._annotate_pods,
             max_backoff_s=limits.DENIED_RETRY_S,
@@ -214,16 +214,16 @@ class PodNetworks:
         )
         """A separate loop, so that a hanging API server does not delay the sync to the router."""
         for informer in (self._pods, self._definitions, self._namespaces):
-            informer.subscribe(lambda _: self._interfaces.trigger())
+            informer.subscribe(lambda _: self._interface_reconciler.trigger())
 
     async def run(self) -> None:
         """Sync the local pods' desired interfaces to the router and update their network status, until cancelled."""
         watch = partial(list_and_watch, self._client, rng=self._rng)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._interfaces.run)
+            nursery.start_soon(self._interface_reconciler.run)
             nursery.start_soon(watch, NAMESPACES, self._namespaces.apply)
             if self._options.has_secondary_networks:
-                nursery.start_soon(self._statuses.run)
+                nursery.start_soon(self._status_reconciler.run)
                 await retry_until_done(
                     "network-crd",
                     partial(create_crd, self._client),
@@ -234,7 +234,7 @@ class PodNetworks:
     async def _sync(self) -> None:
         if not (self._pods.is_synced and self._namespaces.is_synced):
             return
-        if self._sent is None and not await self._router.is_ready():
+        if self._synced_pods is None and not await self._router.is_ready():
             return
         definitions = NetworkDefinitions(
             self._definitions.snapshot(),
@@ -247,13 +247,13 @@ class PodNetworks:
                 self._pod_documents, self._pods.snapshot(), definitions, has_definitions=self._definitions.is_synced
             )
         )
-        sent, self._sent = self._sent, None  # if this pass fails halfway, the next pass does a full sync
+        sent, self._synced_pods = self._synced_pods, None  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             is_complete = await self._router.send_pods({**message, "used": True})
         if is_complete:
-            self._sent = desired
+            self._synced_pods = desired
         elif sent is not None:  # the router has restarted
-            self._interfaces.trigger()
+            self._interface_reconciler.trigger()
 
     def _pod_documents(
         self, pods: Mapping[str, Object], definitions: NetworkDefinitions, *, has_definitions: bool
@@ -275,11 +275,11 @@ class PodNetworks:
 
     async def _annotate_pods(self) -> None:
         pods = {key: pod for key, pod in self._pods.snapshot().items() if has_networks_annotation(pod)}
-        if pods and (sent := self._sent) is not None and not has_multus(self._options.cni_conf):
+        if pods and (sent := self._synced_pods) is not None and not has_multus(self._options.cni_conf):
             statuses = network_status(await self._router.attachments(), await self._router.secondary_interfaces(), sent)
             for key in pods_with_stale_status(pods, statuses):
                 await self._patch_network_status(key, statuses[key])
-        self._statuses.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
+        self._status_reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
 
     async def _patch_network_status(self, key: str, status: str) -> None:
         namespace, _, name = key.partition("/")

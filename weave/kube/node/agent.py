@@ -58,7 +58,7 @@ class Agent:
         self._router = RouterClient(options.socket)
         self._policy = PolicyClient(options.npc_socket)
         self._nodes = Informer(read_node)
-        self._cni = CniPaths(options.cni_source, options.cni_bin, options.cni_conf)
+        self._cni_paths = CniPaths(options.cni_source, options.cni_bin, options.cni_conf)
         self._is_router_ready = False
         self._is_in_service = False
         """Pods can start on this node."""
@@ -66,16 +66,16 @@ class Agent:
         self._sent_at = 0.0
         self._condition_uid: str | None = None
         """The uid of the Node object on which the condition was set."""
-        self._incarnation: tuple[str, int] | None = None
+        self._router_incarnation: tuple[str, int] | None = None
         self._running_since = 0.0
-        self._reclaimer: ReclaimService | None = None
+        self._reclaim_service: ReclaimService | None = None
         fast = partial(Reconciler, max_backoff_s=limits.POLL_ROUTER_S)
-        self._readiness = fast("readiness", self._reconcile_readiness, impact="pods cannot start on this node")
-        self._targets = fast("targets", self._reconcile_peer_addresses, impact="cannot update the router's peers")
-        self._condition = fast(
+        self._readiness_reconciler = fast("readiness", self._reconcile_readiness, impact="pods cannot start on this node")
+        self._dial_target_reconciler = fast("targets", self._reconcile_peer_addresses, impact="cannot update the router's peers")
+        self._condition_reconciler = fast(
             "condition", self._reconcile_network_condition, impact="cannot set the node's network condition"
         )
-        self._reclaim = Reconciler(
+        self._reclaim_reconciler = Reconciler(
             "reclaim",
             self._run_reclaim_step,
             max_backoff_s=inf,  # limited by its poll interval
@@ -102,7 +102,7 @@ class Agent:
                     selection={"fieldSelector": f"spec.nodeName={options.node}"},
                 )
             )
-            for reconciler in (self._readiness, self._targets, self._condition, self._reclaim):
+            for reconciler in (self._readiness_reconciler, self._dial_target_reconciler, self._condition_reconciler, self._reclaim_reconciler):
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
             nursery.start_soon(PodNetworks(options, client, self._router, rng, pods).run)
@@ -111,8 +111,8 @@ class Agent:
                 nursery.start_soon(ServiceExports(cluster, options.node, client, rng, self._router, self._nodes).run)
 
     def _nodes_changed(self, updates: Sequence[ObjectUpdate[NodeView]]) -> None:
-        self._targets.trigger()
-        self._condition.trigger()
+        self._dial_target_reconciler.trigger()
+        self._condition_reconciler.trigger()
         if any(update.old is None or update.new is None for update in updates):
             self._trigger_reclaim()
 
@@ -123,7 +123,7 @@ class Agent:
         write_file(self._options.ready_file.with_name(ALIVE_FILE), b"", 0o600)
         self._is_router_ready = await self._router.is_ready()
         if self._is_router_ready:
-            self._targets.trigger()  # the router joins the mesh even while pods cannot start
+            self._dial_target_reconciler.trigger()  # the router joins the mesh even while pods cannot start
             if not self._is_in_service:
                 await self._prepare_node_for_pods()
         else:
@@ -131,7 +131,7 @@ class Agent:
             if self._is_in_service:
                 self._mark_not_ready()
         interval = limits.POLL_ROUTER_READY_S if self._is_in_service else limits.POLL_ROUTER_S
-        self._readiness.trigger_at(trio.current_time() + interval)
+        self._readiness_reconciler.trigger_at(trio.current_time() + interval)
 
     async def _prepare_node_for_pods(self) -> None:
         await self._router.expose()
@@ -140,17 +140,17 @@ class Agent:
                 f"waiting for the policy controller at {self._options.npc_socket} to load its "
                 "rules; to run without network policy, set EXPECT_NPC=0"
             )
-        await trio.to_thread.run_sync(self._install_cni, await supported_versions(self._cni.bin_dir))
+        await trio.to_thread.run_sync(self._install_cni, await supported_versions(self._cni_paths.bin_dir))
         self._is_in_service = True
         self._condition_uid = None
-        self._condition.trigger()
+        self._condition_reconciler.trigger()
         log.info("pods can start on this node", extra=fields(node=self._options.node))
 
     def _install_cni(self, portmap_versions: Sequence[str] | None) -> None:
-        if not install(self._cni, hairpin=self._options.hairpin, portmap_versions=portmap_versions):
+        if not install(self._cni_paths, hairpin=self._options.hairpin, portmap_versions=portmap_versions):
             log.info(
                 "not overwriting the CNI configuration: it was edited manually",
-                extra=fields(directory=self._cni.conf_dir),
+                extra=fields(directory=self._cni_paths.conf_dir),
             )
         write_file(self._options.ready_file, b"", 0o600)
 
@@ -191,19 +191,19 @@ class Agent:
     # --- the cluster record --------------------------------------------------------------------------------------
 
     def _trigger_reclaim(self) -> None:
-        self._reclaim.trigger_at(trio.current_time() + self._rng.uniform(0, limits.CLAIM_JITTER_S))
+        self._reclaim_reconciler.trigger_at(trio.current_time() + self._rng.uniform(0, limits.CLAIM_JITTER_S))
 
     async def _run_reclaim_step(self) -> None:
         """Run one step of reclaiming the IP ranges of deleted nodes. Do nothing for `SETTLE_S` after a router start.
 
         The delay gives the router time to sync the IPAM ring.
         """
-        self._reclaim.trigger_at(trio.current_time() + limits.POLL_RECORD_S * self._rng.uniform(0.8, 1.2))
+        self._reclaim_reconciler.trigger_at(trio.current_time() + limits.POLL_RECORD_S * self._rng.uniform(0.8, 1.2))
         if not self._is_in_service or not self._nodes.is_synced:
             return
         incarnation = await self._router.incarnation()
-        if incarnation != self._incarnation:
-            self._incarnation = incarnation
+        if incarnation != self._router_incarnation:
+            self._router_incarnation = incarnation
             self._running_since = trio.current_time()
         if trio.current_time() - self._running_since < limits.SETTLE_S:
             return
@@ -213,10 +213,10 @@ class Agent:
                 "the running router's peer name does not match the cluster membership saved in "
                 f"{self._options.state_dir}; start the router with `weave-kube router`"
             )
-        if self._reclaimer is None or self._reclaimer.saved.peer != saved.peer:
-            self._reclaimer = self._build_reclaim_service(saved)
-        await self._reclaimer.execute_next_step()
-        if self._reclaimer.made_progress:
+        if self._reclaim_service is None or self._reclaim_service.saved.peer != saved.peer:
+            self._reclaim_service = self._build_reclaim_service(saved)
+        await self._reclaim_service.execute_next_step()
+        if self._reclaim_service.made_progress:
             self._trigger_reclaim()
 
     def _build_reclaim_service(self, saved: SavedMembership) -> ReclaimService:

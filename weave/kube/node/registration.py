@@ -58,15 +58,15 @@ class NodeRegistration:
         self._options = options
         self._client = client
         self._registry = registry
-        self._saved = _saved_membership(options)
-        self._peer = ""
+        self._stored_membership = _saved_membership(options)
+        self._peer_name = ""
         self._is_registered = False
         self._started_at = trio.current_time()
         self._logged_wait_reason = ""
 
     async def run(self) -> tuple[str, ...]:
         """Execute the join steps that `decide_join_step` returns, until the router can start."""
-        self._peer = await self._ensure_peer_name()
+        self._peer_name = await self._ensure_peer_name()
         while True:
             try:
                 with trio.fail_after(limits.REQUEST_DEADLINE_S):
@@ -85,10 +85,10 @@ class NodeRegistration:
         me = self._options.node
         return decide_join_step(
             JoinInputs(
-                self._peer,
+                self._peer_name,
                 me,
                 self._options.ipam_range,
-                self._saved,
+                self._stored_membership,
                 stored.record,
                 nodes.keys(),
                 frozenset(name for name, node in nodes.items() if name != me and node.is_ready and node.runs_weave),
@@ -113,9 +113,9 @@ class NodeRegistration:
                     )
                 save_membership(
                     self._options.state_dir,
-                    SavedMembership(self._peer, seed, self._options.ipam_range, stored.record.record_id),
+                    SavedMembership(self._peer_name, seed, self._options.ipam_range, stored.record.record_id),
                 )
-                log.info("node registered; starting the router", extra=fields(peer=self._peer, seed=",".join(seed)))
+                log.info("node registered; starting the router", extra=fields(peer=self._peer_name, seed=",".join(seed)))
                 return seed
             case ResetRouterState(reason):
                 await self._reset_state(reason)
@@ -132,16 +132,16 @@ class NodeRegistration:
     async def _reset_state(self, reason: str) -> None:
         """Delete the router's state, so that the router joins as a new peer without addresses."""
         log.warning(
-            "deleting the state of this node; it joins as a new peer", extra=fields(peer=self._peer, reason=reason)
+            "deleting the state of this node; it joins as a new peer", extra=fields(peer=self._peer_name, reason=reason)
         )
         await wipe_router(self._options)
-        self._saved = _saved_membership(self._options)
-        self._peer = await self._ensure_peer_name()
+        self._stored_membership = _saved_membership(self._options)
+        self._peer_name = await self._ensure_peer_name()
         self._is_registered = False
 
     async def _ensure_peer_name(self) -> str:
         """Return the local peer name, creating the membership file and the router's state file if necessary."""
-        save_membership(self._options.state_dir, self._saved)
+        save_membership(self._options.state_dir, self._stored_membership)
         return (await run_python_module(["weave.router.identify", str(self._options.state_dir)])).strip()
 
     async def _set_network_unavailable(self) -> None:
@@ -167,16 +167,16 @@ class NodeRegistration:
 
     def _saved_seed(self) -> tuple[str, ...]:
         """Return the saved IPAM seed, so that an existing member can start while the API server is unreachable."""
-        if not self._saved.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
+        if not self._stored_membership.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
             return ()
-        if self._saved.ipam_range != self._options.ipam_range:
+        if self._stored_membership.ipam_range != self._options.ipam_range:
             raise LocalError(
-                f"IPALLOC_RANGE changed from {self._saved.ipam_range} to {self._options.ipam_range}, and the API "
+                f"IPALLOC_RANGE changed from {self._stored_membership.ipam_range} to {self._options.ipam_range}, and the API "
                 "server is unreachable, so the new range cannot be verified; wait for the API server, or "
                 "restore the old range"
             )
-        log.warning("API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer))
-        return self._saved.seed
+        log.warning("API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer_name))
+        return self._stored_membership.seed
 
     def _log_wait_reason(self, message: str) -> None:
         if message != self._logged_wait_reason:

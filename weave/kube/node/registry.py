@@ -25,18 +25,18 @@ class ClusterRecordStore:
     """Reads and writes the cluster's membership record in its ConfigMap."""
 
     def __init__(self, client: KubeClient, namespace: str) -> None:
-        self._text = SingleKeyConfigMap(client, namespace, NAME, KEY)
+        self._config_map = SingleKeyConfigMap(client, namespace, NAME, KEY)
 
     async def read(self) -> VersionedClusterRecord:
         """Return the cluster's current membership record, with its ConfigMap's resource version."""
-        stored = await self._text.read()
+        stored = await self._config_map.read()
         try:
             return VersionedClusterRecord(
                 decode_record(stored.content) if stored.content else None, stored.resource_version
             )
         except RemoteError as exc:
-            raise EnvironmentFailure(f"cannot read the ConfigMap {self._text.name}: {exc}") from exc
+            raise EnvironmentFailure(f"cannot read the ConfigMap {self._config_map.name}: {exc}") from exc
 
     async def write(self, record: ClusterMembershipRecord, version: str) -> bool:
         """Write the membership record if the ConfigMap still has this resource version; return False on a conflict."""
-        return await self._text.write(encode_record(record), version)
+        return await self._config_map.write(encode_record(record), version)

@@ -29,17 +29,17 @@ RESET_AFTER_UP_S = 60.0
 class DialBackoff:
     """The exponential backoff between the dials of one address."""
 
-    __slots__ = ("_mean",)
+    __slots__ = ("_mean_delay_s",)
 
     def __init__(self) -> None:
-        self._mean = FIRST_RETRY_S
+        self._mean_delay_s = FIRST_RETRY_S
 
     def next_delay(self, rng: Random) -> float:
         """Return the seconds to wait now, and increase the mean of the next delay."""
-        delay = self._mean * rng.uniform(JITTER_LOW, JITTER_HIGH)
-        self._mean = min(self._mean * GROWTH, CEILING_S)
+        delay = self._mean_delay_s * rng.uniform(JITTER_LOW, JITTER_HIGH)
+        self._mean_delay_s = min(self._mean_delay_s * GROWTH, CEILING_S)
         return delay
 
     def reset(self) -> None:
         """Reset the backoff to the initial delay."""
-        self._mean = FIRST_RETRY_S
+        self._mean_delay_s = FIRST_RETRY_S

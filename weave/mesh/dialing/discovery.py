@@ -54,13 +54,13 @@ class PeerDiscovery:
         self._local_peer = local_peer
         self._rng = rng
         self._full_mesh_limit = full_mesh_peers
-        self._known: dict[PeerName, tuple[str, ...]] = {}
-        self._sides: list[Side] | None = None
+        self._addresses_by_known_peer: dict[PeerName, tuple[str, ...]] = {}
+        self._ring_sides: list[Side] | None = None
         self._is_sparse = False
-        self._blocked: dict[str, None] = {}
-        self._forgotten: dict[PeerName, str] = {}
+        self._blocked_addresses: dict[str, None] = {}
+        self._forgotten_peers: dict[PeerName, str] = {}
         """The peers that `weave forget` keeps from being stored or lost, each with the address that the user gave."""
-        self._returned: set[PeerName] = set()
+        self._returned_neighbours: set[PeerName] = set()
         """The lost neighbours that are in the topology again, until the next `select_neighbours`."""
         self._addresses: dict[PeerName, tuple[str, ...]] = {}
         """The last known addresses of the current and lost neighbours, including configured addresses."""
@@ -74,24 +74,24 @@ class PeerDiscovery:
         if len(peers) > MAX_PEERS:
             peers = {name: peers[name] for name in islice(sorted(peers), MAX_PEERS)}
         known = {name: addresses for name, addresses in peers.items() if name != self._local_peer}
-        if known == self._known:
+        if known == self._addresses_by_known_peer:
             return False
-        if known.keys() != self._known.keys():
-            self._sides = None
-        self._known = known
-        self._returned.update(self.lost.keys() & known.keys())
+        if known.keys() != self._addresses_by_known_peer.keys():
+            self._ring_sides = None
+        self._addresses_by_known_peer = known
+        self._returned_neighbours.update(self.lost.keys() & known.keys())
         left = {name: neighbour for name, neighbour in self.candidates.items() if neighbour.was_connected}
         lost = [
             (name, neighbour)
             for name, neighbour in {**self.lost, **left}.items()
-            if name not in known and name not in self._forgotten
+            if name not in known and name not in self._forgotten_peers
         ]
         self.lost = dict(lost[-MAX_LOST:])
         self.candidates = {name: neighbour for name, neighbour in self.candidates.items() if name in known}
-        self._forgotten = {name: key for name, key in self._forgotten.items() if name in known}
-        if self._blocked:
+        self._forgotten_peers = {name: key for name, key in self._forgotten_peers.items() if name in known}
+        if self._blocked_addresses:
             claimed = {key for name in known for key in self.addresses_of(name)}
-            self._blocked = {key: None for key in self._blocked if key in claimed}
+            self._blocked_addresses = {key: None for key in self._blocked_addresses if key in claimed}
         return True
 
     def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
@@ -116,17 +116,17 @@ class PeerDiscovery:
         for name, neighbour in (*self.candidates.items(), *reversed(self.lost.items())):
             host = connected_hosts.get(name, neighbour.last_remote_ip)
             keys = [key for key in self._addresses.get(name, ()) if key not in neighbour.wrong_peer_addresses]
-            if keys and name not in self._forgotten and len(peers) < MAX_LOST:
+            if keys and name not in self._forgotten_peers and len(peers) < MAX_LOST:
                 peers[name] = tuple(sorted(keys, key=lambda key: host_of(key) != host))
         return peers
 
     def remove(self, peers: Collection[PeerName]) -> None:
         """Drop peers that have left for good, so that they do not become lost neighbours."""
         for name in peers:
-            self._known.pop(name, None)
+            self._addresses_by_known_peer.pop(name, None)
             self.candidates.pop(name, None)
             self.lost.pop(name, None)
-        self._sides = None
+        self._ring_sides = None
 
     def find(self, name: PeerName) -> DiscoveredTarget | None:
         """Return the dial state of a neighbour, or of a former neighbour that has left the mesh; otherwise None."""
@@ -134,11 +134,11 @@ class PeerDiscovery:
 
     def is_known(self, name: PeerName) -> bool:
         """Return whether a peer is in the topology."""
-        return name in self._known
+        return name in self._addresses_by_known_peer
 
     def addresses_of(self, name: PeerName) -> list[str]:
         """Return a peer's known addresses as normalized `host:port` strings."""
-        keys = (normalize_gossiped_address(address) for address in self._known.get(name, ())[:MAX_ADDRESSES])
+        keys = (normalize_gossiped_address(address) for address in self._addresses_by_known_peer.get(name, ())[:MAX_ADDRESSES])
         return [key for key in keys if key is not None]
 
     def block_address(self, key: str, up: Collection[PeerName], peer: PeerName | None) -> None:
@@ -149,17 +149,17 @@ class PeerDiscovery:
         for name, addresses in self._addresses.items():
             if name == peer or key in addresses:
                 self.lost.pop(name, None)
-                self._forgotten[name] = key
-        if any(key in self.addresses_of(name) for name in self._known if name not in up):
-            self._blocked.pop(key, None)
-            self._blocked[key] = None
-            while len(self._blocked) > MAX_BLOCKED:
-                del self._blocked[next(iter(self._blocked))]
+                self._forgotten_peers[name] = key
+        if any(key in self.addresses_of(name) for name in self._addresses_by_known_peer if name not in up):
+            self._blocked_addresses.pop(key, None)
+            self._blocked_addresses[key] = None
+            while len(self._blocked_addresses) > MAX_BLOCKED:
+                del self._blocked_addresses[next(iter(self._blocked_addresses))]
 
     def unblock_address(self, key: str) -> None:
         """Undo `weave forget` for an address, so that discovery may dial the address again."""
-        self._blocked.pop(key, None)
-        self._forgotten = {name: address for name, address in self._forgotten.items() if address != key}
+        self._blocked_addresses.pop(key, None)
+        self._forgotten_peers = {name: address for name, address in self._forgotten_peers.items() if address != key}
 
     def select_neighbours(self, now: float, up: Collection[PeerName], user_keys: Collection[str]) -> None:
         """Select the neighbours to dial from the known peers.
@@ -176,16 +176,16 @@ class PeerDiscovery:
                 due = now if name in replacing else now + self.dial_delay(name)
                 candidate = DiscoveredTarget(name=name, peer=name, next_dial_at=due, disconnected_since=now)
             candidate.dial_priority = rank
-            candidate.was_connected |= name in up or name in self._returned
+            candidate.was_connected |= name in up or name in self._returned_neighbours
             self._addresses[name] = tuple(dict.fromkeys(self.addresses_of(name)))
             candidates[name] = candidate
         self.candidates = candidates
-        self._returned.clear()
+        self._returned_neighbours.clear()
         neighbours = {**self.lost, **candidates}
         self._addresses = {name: self._addresses[name] for name in neighbours}
         for name, neighbour in neighbours.items():
             keys = self._addresses[name]
-            neighbour.set_addresses(tuple(key for key in keys if key not in user_keys and key not in self._blocked))
+            neighbour.set_addresses(tuple(key for key in keys if key not in user_keys and key not in self._blocked_addresses))
 
     def _desired_neighbours(self) -> list[PeerName]:
         """Return the peers that this peer should connect to, in priority order.
@@ -193,21 +193,21 @@ class PeerDiscovery:
         The list omits the peers that are dialled only to replace unreachable neighbours.
         """
         bound = self._full_mesh_limit * REJOIN_SHARE if self._is_sparse else self._full_mesh_limit
-        self._is_sparse = len(self._known) + 1 > bound
+        self._is_sparse = len(self._addresses_by_known_peer) + 1 > bound
         if not self._is_sparse:
-            return peers_in_ring_order(self._local_peer, self._known)
-        if self._sides is None:
-            self._sides = nearest_ring_peers(self._local_peer, self._known)
-        return desired_links(self._sides)
+            return peers_in_ring_order(self._local_peer, self._addresses_by_known_peer)
+        if self._ring_sides is None:
+            self._ring_sides = nearest_ring_peers(self._local_peer, self._addresses_by_known_peer)
+        return desired_links(self._ring_sides)
 
     def _replacement_neighbours(self, now: float, up: Collection[PeerName]) -> list[PeerName]:
         """Return the replacements for neighbours that cannot be reached."""
-        if not self._is_sparse or self._sides is None:
+        if not self._is_sparse or self._ring_sides is None:
             return []
         unreachable = {
             name for name, candidate in self.candidates.items() if name not in up and candidate.needs_replacement(now)
         }
-        return replacement_neighbours(self._sides, unreachable) if unreachable else []
+        return replacement_neighbours(self._ring_sides, unreachable) if unreachable else []
 
     def dial_delay(self, name: PeerName) -> float:
         """Return how long to wait before dialling a peer, so that the peer with the lower name dials first."""

@@ -63,25 +63,25 @@ class SurplusConnections:
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
-        self._since: dict[int, float] = {}
+        self._surplus_since: dict[int, float] = {}
         self._close_not_before = -inf
 
     def set_unneeded(self, unneeded: Iterable[int], now: float) -> None:
         """Set the connections that are no longer needed. Connections that were already listed keep their timestamps."""
-        self._since = {connection_id: self._since.get(connection_id, now) for connection_id in sorted(unneeded)}
+        self._surplus_since = {connection_id: self._surplus_since.get(connection_id, now) for connection_id in sorted(unneeded)}
 
     def next_close_at(self) -> float:
         """Return the time to close the next connection; infinity if there is none."""
-        if not self._since:
+        if not self._surplus_since:
             return inf
-        return max(self._close_not_before, min(self._since.values()) + SURPLUS_AFTER_S)
+        return max(self._close_not_before, min(self._surplus_since.values()) + SURPLUS_AFTER_S)
 
     def pop_due(self, now: float) -> tuple[int, ...]:
         """Return the connection that has been unneeded the longest, if it is due to be closed."""
         if now < self.next_close_at():
             return ()
-        connection_id = min(self._since, key=lambda connection_id: (self._since[connection_id], connection_id))
-        del self._since[connection_id]
+        connection_id = min(self._surplus_since, key=lambda connection_id: (self._surplus_since[connection_id], connection_id))
+        del self._surplus_since[connection_id]
         self._close_not_before = now + SURPLUS_INTERVAL_S * self._rng.uniform(JITTER_LOW, JITTER_HIGH)
         return (connection_id,)
 
@@ -122,9 +122,9 @@ class DialPlanner:
         self._targets: dict[str, ConfiguredDialTarget] = {}
         self._discovery = PeerDiscovery(local_peer, rng, max_full_mesh_size(config.conn_limit, config.full_mesh_peers))
         self._links = LinkTable(self._discovery.addresses_of)
-        self._dialling: dict[str, ConfiguredDialTarget | DiscoveredTarget] = {}
-        self._surplus = SurplusConnections(rng)
-        self._wake = inf
+        self._dials_in_progress: dict[str, ConfiguredDialTarget | DiscoveredTarget] = {}
+        self._surplus_connections = SurplusConnections(rng)
+        self._wake_at = inf
 
     # --- targets of the user -----------------------------------------------------------------------------------
 
@@ -167,8 +167,8 @@ class DialPlanner:
     def _remove_target(self, key: str) -> None:
         """Remove a configured peer address, and ignore the result of any dial in progress to that address."""
         target = self._targets.pop(key, None)
-        if target is not None and self._dialling.get(key) is target:
-            del self._dialling[key]
+        if target is not None and self._dials_in_progress.get(key) is target:
+            del self._dials_in_progress[key]
 
     # --- events of the mesh ------------------------------------------------------------------------------------
 
@@ -251,7 +251,7 @@ class DialPlanner:
 
     def _finish_dial(self, key: str | None) -> ConfiguredDialTarget | DiscoveredTarget | None:
         """Mark the dial to an address as finished; return its `DialAttempt`, or None if no dial was in progress."""
-        attempt = None if key is None else self._dialling.pop(key, None)
+        attempt = None if key is None else self._dials_in_progress.pop(key, None)
         if attempt is not None:
             attempt.dialled_at = None
         return attempt
@@ -260,19 +260,19 @@ class DialPlanner:
 
     def plan(self, now: float) -> DialPlan:
         """Return the addresses to dial and the connections to close; mark those dials as in progress."""
-        for key in [key for key, attempt in self._dialling.items() if now >= _dial_deadline(attempt)]:
+        for key in [key for key, attempt in self._dials_in_progress.items() if now >= _dial_deadline(attempt)]:
             self._record_dial_failure(key, ConnectionFailure("no answer to the dial", FailureCode.TIMEOUT), True, now)
         if self._config.discovery:
             self._discovery.select_neighbours(now, self._links.peers(), self._targets)
         reached = self._links.connected_peers()
         dial = self._start_due_dials(reached, now)
         close = self._pop_connections_to_close(now)
-        self._wake = self._next_event_at(reached, now)
+        self._wake_at = self._next_event_at(reached, now)
         return DialPlan(dial, close)
 
     def next_plan_at(self) -> float:
         """Return the time to call `plan` next; infinity if nothing is pending."""
-        return self._wake
+        return self._wake_at
 
     def targets(self) -> list[DialTargetView]:
         """Return the state of all configured targets, then of all discovered peers that are not connected."""
@@ -297,7 +297,7 @@ class DialPlanner:
 
     def _display_address(self, candidate: DiscoveredTarget) -> str | None:
         """Return the address to display for a discovered peer: the address being dialled, or else the next to try."""
-        dialled = [key for key, attempt in self._dialling.items() if attempt is candidate]
+        dialled = [key for key, attempt in self._dials_in_progress.items() if attempt is candidate]
         return next(
             iter(
                 (
@@ -316,13 +316,13 @@ class DialPlanner:
         chosen: list[str] = []
         ready = [attempt for attempt in self._dialable_targets(connected) if attempt.next_dial_at <= now]
         for attempt in sorted(ready, key=_dial_sort_key):
-            if len(self._dialling) >= self._config.parallel_dials:
+            if len(self._dials_in_progress) >= self._config.parallel_dials:
                 break
-            key = attempt.next_address(self._dialling)
+            key = attempt.next_address(self._dials_in_progress)
             if key is None or (isinstance(attempt, DiscoveredTarget) and self._is_at_connection_limit()):
                 continue
             attempt.dialled_at = now
-            self._dialling[key] = attempt
+            self._dials_in_progress[key] = attempt
             chosen.append(key)
         return tuple(chosen)
 
@@ -330,7 +330,7 @@ class DialPlanner:
         """Yield the configured and discovered peers that may be dialled, now or later."""
         for target in self._targets.values():
             is_up = target.dial_address in connected.addresses or target.peer in connected.peers
-            if not is_up and target.next_address(self._dialling):
+            if not is_up and target.next_address(self._dials_in_progress):
                 yield target
         if self._is_at_connection_limit():
             return
@@ -341,19 +341,19 @@ class DialPlanner:
             if (target.failures < UNREACHABLE_AFTER or target.is_peer_restarting) and not target.is_abandoned
         }
         for name, candidate in chain(self._discovery.candidates.items(), self._discovery.lost.items()):
-            if name not in connected.peers and name not in named and candidate.next_address(self._dialling):
+            if name not in connected.peers and name not in named and candidate.next_address(self._dials_in_progress):
                 yield candidate
 
     def _is_at_connection_limit(self) -> bool:
         """Return whether the connection limit is reached, so that discovery must not add connections."""
-        return len(self._links) + len(self._dialling) >= self._config.conn_limit
+        return len(self._links) + len(self._dials_in_progress) >= self._config.conn_limit
 
     # --- closing -----------------------------------------------------------------------------------------------
 
     def _pop_connections_to_close(self, now: float) -> tuple[int, ...]:
         """Return the surplus connection to close now, if any."""
-        self._surplus.set_unneeded(self._surplus_connection_ids(), now)
-        return () if self._must_keep_surplus_connections(now) else self._surplus.pop_due(now)
+        self._surplus_connections.set_unneeded(self._surplus_connection_ids(), now)
+        return () if self._must_keep_surplus_connections(now) else self._surplus_connections.pop_due(now)
 
     def _surplus_connection_ids(self) -> list[int]:
         """Return the connections to discovered peers that are no longer needed.
@@ -383,17 +383,17 @@ class DialPlanner:
 
     def _replan(self, now: float) -> None:
         """Schedule a recomputation of the addresses to dial and the connections to close."""
-        self._wake = min(self._wake, now)
+        self._wake_at = min(self._wake_at, now)
 
     def _next_event_at(self, connected: ConnectedPeers, now: float) -> float:
         """Return the time of the next scheduled dial, dial timeout, connection close or neighbour replacement."""
-        times = [_dial_deadline(attempt) for attempt in self._dialling.values()]
-        if len(self._dialling) < self._config.parallel_dials:
+        times = [_dial_deadline(attempt) for attempt in self._dials_in_progress.values()]
+        if len(self._dials_in_progress) < self._config.parallel_dials:
             times += [
                 attempt.next_dial_at for attempt in self._dialable_targets(connected) if attempt.next_dial_at > now
             ]
         if not self._must_keep_surplus_connections(now):
-            times.append(self._surplus.next_close_at())
+            times.append(self._surplus_connections.next_close_at())
         times += self._discovery.neighbour_timeout_deadlines(now)
         return min(times, default=inf)
 

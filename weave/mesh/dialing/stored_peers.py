@@ -24,17 +24,17 @@ class StoredPeers:
 
     def __init__(self, rows: Mapping[bytes, bytes]) -> None:
         self.addresses: dict[PeerName, tuple[str, ...]] = {}
-        self._invalid: list[bytes] = []
+        self._invalid_row_keys: list[bytes] = []
         for key, value in sorted(rows.items()):
             try:
                 name = peer_name_from_bytes(wire.expect_bytes(key, "peer name", size=PEER_NAME_BYTES))
                 self.addresses[name] = _decode(value)
             except RemoteError:
-                self._invalid.append(key)
+                self._invalid_row_keys.append(key)
 
     def update(self, addresses: PeerAddresses) -> list[Change]:
         """Replace the stored peers; return the state file changes."""
-        removed = [*self._invalid, *(peer_name_to_bytes(name) for name in self.addresses if name not in addresses)]
+        removed = [*self._invalid_row_keys, *(peer_name_to_bytes(name) for name in self.addresses if name not in addresses)]
         changes: list[Change] = [Delete(TABLE, key) for key in removed]
         changes += [
             Put(TABLE, peer_name_to_bytes(name), wire.pack(list(keys)))
@@ -42,7 +42,7 @@ class StoredPeers:
             if self.addresses.get(name) != keys
         ]
         self.addresses = dict(addresses)
-        self._invalid = []
+        self._invalid_row_keys = []
         return changes
 
 

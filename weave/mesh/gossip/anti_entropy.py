@@ -63,8 +63,8 @@ class AntiEntropy:
     def __init__(self, replica: ChannelReplica) -> None:
         self._replica = replica
         self._channel = replica.channel
-        self._initiated: dict[int, InitiatedExchange] = {}
-        self._answering: dict[int, float] = {}
+        self._initiated_exchanges: dict[int, InitiatedExchange] = {}
+        self._answered_exchange_deadlines: dict[int, float] = {}
         self._backoffs: dict[int, AntiEntropyBackoff] = {}
         self._queued_connections: dict[int, MeshConnection] = {}
         """New connections whose first exchange has not started yet."""
@@ -105,11 +105,11 @@ class AntiEntropy:
     @property
     def is_exchanging(self) -> bool:
         """Return whether an exchange that this peer needs is running or queued."""
-        return bool(self._initiated or self._queued_connections)
+        return bool(self._initiated_exchanges or self._queued_connections)
 
     def forget_connection(self, connection_id: int) -> None:
         """Discard the anti-entropy state of a closed connection."""
-        for memory in (self._initiated, self._answering, self._backoffs, self._queued_connections):
+        for memory in (self._initiated_exchanges, self._answered_exchange_deadlines, self._backoffs, self._queued_connections):
             memory.pop(connection_id, None)
 
     def on_message(
@@ -136,7 +136,7 @@ class AntiEntropy:
 
     def _on_summaries(self, connection: MeshConnection, message: OwnerSummaryList, now: float) -> list[Message]:
         """Queue the entries that the other peer lacks, and request those that this peer lacks."""
-        exchange = self._initiated.get(connection.connection_id)
+        exchange = self._initiated_exchanges.get(connection.connection_id)
         if exchange is None and not self._admit_request(connection.connection_id, now):
             return []
         wants, has_sent = self._compare_summaries(connection, message)
@@ -152,7 +152,7 @@ class AntiEntropy:
             if self._channel.serves_entries_of(owner):
                 connection.outbox.add(self._channel.name, self._channel.entries_after(owner, above))
         connection.outbox.end_anti_entropy_reply(self._channel.name)
-        exchange = self._initiated.get(connection.connection_id)
+        exchange = self._initiated_exchanges.get(connection.connection_id)
         if exchange is not None and message.known_versions:
             exchange.has_sent_entries = True
 
@@ -164,15 +164,15 @@ class AntiEntropy:
         `root` is the remote root hash, which only the last batch of a reply carries. If the local and remote root
         hashes still differ, the exchange is repeated or postponed.
         """
-        exchange = self._initiated.get(connection.connection_id)
+        exchange = self._initiated_exchanges.get(connection.connection_id)
         if exchange is not None:
             exchange.deadline = now + limits.EXCHANGE_TIMEOUT_S
         if root is None:
             return []
-        self._answering.pop(connection.connection_id, None)
+        self._answered_exchange_deadlines.pop(connection.connection_id, None)
         if exchange is None:
             return self._start_next_queued_exchange(now)
-        del self._initiated[connection.connection_id]
+        del self._initiated_exchanges[connection.connection_id]
         has_received = self._replica.merge_count > exchange.merge_count_at_start
         if root == self._channel.root:
             self._backoffs.pop(connection.connection_id, None)
@@ -188,16 +188,16 @@ class AntiEntropy:
         self._expire_exchanges(now)
         connection_id = connection.connection_id
         if (
-            connection_id in self._initiated
-            or connection_id in self._answering
-            or len(self._initiated) >= limits.MAX_EXCHANGES
+            connection_id in self._initiated_exchanges
+            or connection_id in self._answered_exchange_deadlines
+            or len(self._initiated_exchanges) >= limits.MAX_EXCHANGES
         ):
             return []
         backoff = self._backoffs.get(connection_id)
         if backoff is not None and now < backoff.next_exchange_at:
             return []
         self._queued_connections.pop(connection_id, None)
-        self._initiated[connection_id] = InitiatedExchange(
+        self._initiated_exchanges[connection_id] = InitiatedExchange(
             now + limits.EXCHANGE_TIMEOUT_S, self._replica.merge_count, rounds
         )
         if len(self._channel.owners) <= limits.PLAIN_SUMMARY_OWNERS:
@@ -246,18 +246,18 @@ class AntiEntropy:
     def _admit_request(self, connection_id: int, now: float) -> bool:
         """Return whether to answer a peer's anti-entropy request; False at the limit of concurrent exchanges."""
         self._expire_exchanges(now)
-        if connection_id not in self._answering and len(self._answering) >= limits.MAX_EXCHANGES_ANSWERED:
+        if connection_id not in self._answered_exchange_deadlines and len(self._answered_exchange_deadlines) >= limits.MAX_EXCHANGES_ANSWERED:
             return False
-        self._answering[connection_id] = now + limits.EXCHANGE_TIMEOUT_S
+        self._answered_exchange_deadlines[connection_id] = now + limits.EXCHANGE_TIMEOUT_S
         return True
 
     def _expire_exchanges(self, now: float) -> None:
         for connection_id in [
-            connection_id for connection_id, exchange in self._initiated.items() if exchange.deadline <= now
+            connection_id for connection_id, exchange in self._initiated_exchanges.items() if exchange.deadline <= now
         ]:
-            del self._initiated[connection_id]
-        for connection_id in [connection_id for connection_id, deadline in self._answering.items() if deadline <= now]:
-            del self._answering[connection_id]
+            del self._initiated_exchanges[connection_id]
+        for connection_id in [connection_id for connection_id, deadline in self._answered_exchange_deadlines.items() if deadline <= now]:
+            del self._answered_exchange_deadlines[connection_id]
 
     def _back_off(self, connection_id: int, now: float) -> None:
         before = self._backoffs.get(connection_id)

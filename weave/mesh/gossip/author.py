@@ -45,7 +45,7 @@ class EntryWriter:
         self._signer = signer
         self._first_version = incarnation << INCARNATION_SHIFT
         held = channel.entries_of(local_peer)
-        self._counter = max(self._first_version, held.max_version if held else 0)
+        self._last_version = max(self._first_version, held.max_version if held else 0)
 
     def write(self, key: bytes, value: bytes | None) -> EntryWriteResult:
         """Set a key, or delete the key if the value is None. An unchanged value is not written.
@@ -57,8 +57,8 @@ class EntryWriter:
         old = held.entries.get(key) if held else None
         if (old.value if old else None) == value:
             return EntryWriteResult()
-        self._counter += 1
-        written = self._put(key, self._counter, value)
+        self._last_version += 1
+        written = self._put(key, self._last_version, value)
         held = self._channel.entries_of(self._local_peer)
         assert held is not None
         is_crowded = len(held.entries) > limits.MAX_ENTRIES_PER_OWNER - limits.MIN_TOMBSTONES
@@ -71,8 +71,8 @@ class EntryWriter:
     def sign_unpublished(self, key: bytes, value: bytes | None) -> GossipEntry:
         """Return a signed entry with a unique version, without publishing the entry."""
         self.check_publishable(key, value)
-        self._counter += 1
-        return write_entry(self._channel.name, self._local_peer, key, self._counter, value, self._signer)
+        self._last_version += 1
+        return write_entry(self._channel.name, self._local_peer, key, self._last_version, value, self._signer)
 
     def check_publishable(self, key: bytes, value: bytes | None) -> None:
         """Raise `LocalError` if other peers would refuse the entry."""
@@ -104,14 +104,14 @@ class EntryWriter:
         """
         held = self._channel.entries_of(self._local_peer)
         values = [(key, held.entries[key].value) for key in sorted(live_keys(held))] if held else []
-        min_version_version = self._counter + 1
-        self._counter += 1 + len(values)
+        min_version_version = self._last_version + 1
+        self._last_version += 1 + len(values)
         fresh = [self._put(key, min_version_version + n, value) for n, (key, value) in enumerate(values, start=1)]
         return self._publish_min_version(fresh, min_version_version)
 
     def advance_version_past(self, version: int) -> None:
         """Make this peer's next gossip entry get a version higher than `version`."""
-        self._counter = max(self._counter, version)
+        self._last_version = max(self._last_version, version)
 
     def bump_incarnation(self, first_version: int) -> None:
         """Raise the incarnation number, to supersede entries that another process wrote with this peer's key."""

@@ -85,20 +85,20 @@ class GossipChannel:
         self.buckets = [0] * limits.DIGEST_BUCKETS
         self.owners: dict[PeerName, OwnerEntries] = {}
         self.entry_count = 0
-        self._reachable: frozenset[PeerName] = frozenset()
-        self._departed: frozenset[PeerName] = frozenset()
+        self._reachable_peers: frozenset[PeerName] = frozenset()
+        self._departed_peers: frozenset[PeerName] = frozenset()
 
     def is_replicated(self, owner: PeerName) -> bool:
         """Return whether a peer's entries are gossiped and included in the root hash."""
-        return owner not in self._departed if self.durable else owner in self._reachable
+        return owner not in self._departed_peers if self.durable else owner in self._reachable_peers
 
     def set_replicated_owners(
         self, reachable: frozenset[PeerName], departed: frozenset[PeerName] = frozenset()
     ) -> None:
         """Limit anti-entropy to the `reachable` peers or, in a durable channel, to all but the `departed` peers."""
-        changed = self._departed ^ departed if self.durable else self._reachable ^ reachable
-        self._reachable = reachable
-        self._departed = departed
+        changed = self._departed_peers ^ departed if self.durable else self._reachable_peers ^ reachable
+        self._reachable_peers = reachable
+        self._departed_peers = departed
         for owner in changed:
             held = self.owners.get(owner)
             if held is not None:
@@ -106,11 +106,11 @@ class GossipChannel:
 
     def is_reachable(self, owner: PeerName) -> bool:
         """Return whether a peer was reachable at the last call of `set_replicated_owners`."""
-        return owner in self._reachable
+        return owner in self._reachable_peers
 
     def serves_entries_of(self, owner: PeerName) -> bool:
         """Return whether a neighbour that names this peer gets its entries. A departed peer's tombstones are served."""
-        return self.durable or owner in self._reachable
+        return self.durable or owner in self._reachable_peers
 
     def entries_of(self, owner: PeerName) -> OwnerEntries | None:
         """Return the gossip entries that a peer published, or None."""

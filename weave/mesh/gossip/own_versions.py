@@ -32,7 +32,7 @@ class LocalVersionTracker:
         self.bump_due = inf
         """The time at which the next incarnation bump is due."""
         self._has_bumped = False
-        self._highest = 0
+        self._highest_foreign_version = 0
         self._next_bump = -inf
         self._backoff = limits.REASSERT_INTERVAL_S
 
@@ -47,8 +47,8 @@ class LocalVersionTracker:
 
     def record_foreign_version(self, version: int, now: float) -> bool:
         """Record a version that another process wrote with this peer's key; return True if that process is a clone."""
-        is_answer = self._has_bumped and version > self._highest
-        self._highest = max(self._highest, version)
+        is_answer = self._has_bumped and version > self._highest_foreign_version
+        self._highest_foreign_version = max(self._highest_foreign_version, version)
         self.outdated_at = now
         self.bump_due = min(self.bump_due, max(now + GATHER_S, self._next_bump))
         return is_answer
@@ -59,9 +59,9 @@ class LocalVersionTracker:
         Repeated bumps back off exponentially, to limit the traffic between two clones.
         """
         self.bump_due = inf
-        if not self.is_foreign_version(self._highest):
+        if not self.is_foreign_version(self._highest_foreign_version):
             return False
-        self.incarnation = (self._highest >> INCARNATION_SHIFT) + INCARNATION_BUMP
+        self.incarnation = (self._highest_foreign_version >> INCARNATION_SHIFT) + INCARNATION_BUMP
         self._has_bumped = True
         self._next_bump = now + self._backoff
         self._backoff = min(2 * self._backoff, limits.REASSERT_INTERVAL_MAX_S)

@@ -53,22 +53,22 @@ class PinnedPeerKeys:
 
     def __init__(self, verifier: SignatureVerifier) -> None:
         self._verifier = verifier
-        self._pinned: dict[PeerName, bytes] = {}
+        self._pinned_keys: dict[PeerName, bytes] = {}
 
     def identity_of(self, name: PeerName) -> bytes | None:
         """Return the identity (public key) that is pinned for a peer name."""
-        return self._pinned.get(name)
+        return self._pinned_keys.get(name)
 
     def pin(self, name: PeerName, identity: bytes) -> str:
         """Pin a peer name to an identity (public key); return the rejection reason, or an empty string on success."""
         rejection = self.rejection_reason(name, identity)
         if not rejection:
-            self._pinned[name] = identity
+            self._pinned_keys[name] = identity
         return rejection
 
     def rejection_reason(self, name: PeerName, identity: bytes) -> str:
         """Return why a peer name cannot be pinned to this identity (public key); an empty string if it can."""
-        pinned = self._pinned.get(name)
+        pinned = self._pinned_keys.get(name)
         if pinned is not None:
             return "" if pinned == identity else DUPLICATE_NAME
         try:
@@ -77,17 +77,17 @@ class PinnedPeerKeys:
             return BAD_IDENTITY
         if derived != name:
             return WRONG_NAME
-        if len(self._pinned) >= limits.MAX_OWNERS:
+        if len(self._pinned_keys) >= limits.MAX_OWNERS:
             return TOO_MANY
         return ""
 
     def names(self) -> set[PeerName]:
         """Return the peer names that are pinned to a public key."""
-        return set(self._pinned)
+        return set(self._pinned_keys)
 
     def forget(self, name: PeerName) -> None:
         """Remove the public key pinned to a peer name. The next key seen for that name will be pinned instead."""
-        self._pinned.pop(name, None)
+        self._pinned_keys.pop(name, None)
 
 
 @dataclass(slots=True)
@@ -132,7 +132,7 @@ class Gossip:
         self._verifier = verifier
         self._decoders = {**config.decoders, topology.CHANNEL: topology.decode_entry}
         self._stored_identities: set[PeerName] = set()
-        self._collected: OrderedDict[int, None] = OrderedDict()
+        self._purged_entry_digests: OrderedDict[int, None] = OrderedDict()
         """The digests of garbage-collected entries that older routers still offer, the oldest first."""
         self.identities.pin(local_peer.name, local_peer.identity)
         for name in sorted({topology.CHANNEL, *config.channels}):
@@ -260,14 +260,14 @@ class Gossip:
         for _, channel in self.channels():
             held = channel.entries_of(owner)
             if is_offered_again and channel.durable and held is not None:
-                self._collected.update((entry.digest, None) for entry in held.entries.values())
-        while len(self._collected) > limits.MAX_COLLECTED_ENTRIES:
-            self._collected.popitem(last=False)
+                self._purged_entry_digests.update((entry.digest, None) for entry in held.entries.values())
+        while len(self._purged_entry_digests) > limits.MAX_COLLECTED_ENTRIES:
+            self._purged_entry_digests.popitem(last=False)
         return self._remove_owner(owner, durable=True)
 
     def clear_purged_entry_filter(self) -> None:
         """Stop ignoring garbage-collected entries, because no older router offers them any more."""
-        self._collected.clear()
+        self._purged_entry_digests.clear()
 
     def _remove_owner(self, owner: PeerName, *, durable: bool) -> EntryRemovalResult:
         """Remove a peer's entries from one kind of channel. Unpin its identity if it has no other entries."""
@@ -337,8 +337,8 @@ class Gossip:
     ) -> None:
         channel = replica.channel
         fresh = [entry for entry in group.entries if channel.is_newer_than_replica(entry)]
-        if self._collected and not channel.is_reachable(group.owner):
-            fresh = [entry for entry in fresh if entry.digest not in self._collected]
+        if self._purged_entry_digests and not channel.is_reachable(group.owner):
+            fresh = [entry for entry in fresh if entry.digest not in self._purged_entry_digests]
         if not fresh:
             return
         rejection = self.identities.rejection_reason(group.owner, group.identity)

@@ -109,12 +109,12 @@ class Handshake:
         self._select_psk = select_psk
         self._psks = tuple(psks[:1] if initiator else psks)
         self._identity = identity
-        self._ephemeral = ephemeral
+        self._ephemeral_seed = ephemeral
         self._preamble = Preamble.build(hello.protocol_min, hello.protocol_max, self._psks)
         self._noise: HandshakeState | None = None
         self._ciphers: tuple[CipherState, CipherState] | None = None
         self._remote_preamble: Preamble | None = None
-        self._remote: Hello | None = None
+        self._remote_hello: Hello | None = None
         self._protocol = 0
         self._preamble_sent = False
         self._step = _HandshakeStep.PREAMBLE
@@ -185,7 +185,7 @@ class Handshake:
             initiator=self._initiator,
             prologue=_PROLOGUE + initiators.raw,
             static=self._identity.static_keys,
-            ephemeral=self._ephemeral,
+            ephemeral=self._ephemeral_seed,
             psks=self._psks,
         )
 
@@ -230,36 +230,36 @@ class Handshake:
 
     def _on_noise_message_2(self, body: bytes) -> None:
         noise = self._noise_state()
-        self._remote = self._decode_hello(noise.read_message(body))
+        self._remote_hello = self._decode_hello(noise.read_message(body))
         if self._select_psk is not None:
-            noise.set_psk(self._select_psk(self._remote))
+            noise.set_psk(self._select_psk(self._remote_hello))
         self._send(_RecordType.NOISE, noise.write_message(self._encode_hello()))
         self._ciphers = noise.split()
-        self._send_verdict(self._remote)
+        self._send_verdict(self._remote_hello)
         self._step = _HandshakeStep.VERDICT
 
     def _on_noise_message_3(self, body: bytes) -> None:
         noise = self._noise_state()
         payload = noise.read_message(body)
         self._ciphers = noise.split()
-        self._remote = self._decode_hello(payload)
+        self._remote_hello = self._decode_hello(payload)
         self._step = _HandshakeStep.VERDICT
 
     def _on_verdict(self, body: bytes) -> None:
         assert self._ciphers is not None
-        assert self._remote is not None
+        assert self._remote_hello is not None
         send, receive = self._ciphers
         verdict = receive.decrypt(body)
         if verdict:
             raise self._refusal_to_error(verdict)
         if not self._initiator:
-            self._send_verdict(self._remote)
+            self._send_verdict(self._remote_hello)
         self._step = _HandshakeStep.OVER
         leftover = bytes(self._buffer)
         self._buffer.clear()
         noise = self._noise_state()
         self.established = HandshakeResult(
-            self._remote, NoiseSession(send, receive), leftover, self._protocol, noise.psk_index, noise.psk
+            self._remote_hello, NoiseSession(send, receive), leftover, self._protocol, noise.psk_index, noise.psk
         )
 
     # -- hellos and verdicts ------------------------------------------------------------------------------------------

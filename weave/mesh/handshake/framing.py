@@ -33,15 +33,15 @@ class FramingError(RemoteError):
 class NoiseSession:
     """Encrypts the outgoing and decrypts the incoming messages of a control connection after its handshake."""
 
-    __slots__ = ("_buffer", "_is_broken", "_partial", "_receive", "_send")
+    __slots__ = ("_buffer", "_is_broken", "_partial_message", "_receive_cipher", "_send_cipher")
 
     def __init__(self, send: CipherState, receive: CipherState) -> None:
         """Create a session from the Noise cipher states of a finished handshake."""
-        self._send = send
-        self._receive = receive
+        self._send_cipher = send
+        self._receive_cipher = receive
         self._buffer = bytearray()
         """The beginning of an incomplete record."""
-        self._partial = bytearray()
+        self._partial_message = bytearray()
         """The pieces of an incomplete message; at most `MAX_MESSAGE_BYTES`."""
         self._is_broken = False
 
@@ -67,7 +67,7 @@ class NoiseSession:
             raise
 
     def _encrypt_fragment(self, flag: bytes, fragment: bytes) -> bytes:
-        send = self._send
+        send = self._send_cipher
         sealed = send.encrypt(flag + fragment)
         if send.nonce % REKEY_RECORDS == 0:
             send.rekey()
@@ -95,7 +95,7 @@ class NoiseSession:
 
     def _decrypt_record(self, ciphertext: bytearray) -> bytes | None:
         """Decrypt a record; return the reassembled message, or None if more fragments follow."""
-        receive = self._receive
+        receive = self._receive_cipher
         try:
             plaintext = receive.decrypt(ciphertext)
         except NoiseError as exc:
@@ -104,15 +104,15 @@ class NoiseSession:
             receive.rekey()
         flag = plaintext[:1]
         piece = plaintext[1:]
-        if flag == _LAST and not self._partial:
+        if flag == _LAST and not self._partial_message:
             return piece
-        if len(self._partial) + len(piece) > MAX_MESSAGE_BYTES:
+        if len(self._partial_message) + len(piece) > MAX_MESSAGE_BYTES:
             raise FramingError(f"a received message is over the limit of {MAX_MESSAGE_BYTES} bytes")
         if flag == _MORE and piece:
-            self._partial += piece
+            self._partial_message += piece
             return None
         if flag != _LAST:
             raise FramingError("invalid record: unknown flag, or empty non-final fragment")
-        message = bytes(self._partial + piece)
-        self._partial.clear()
+        message = bytes(self._partial_message + piece)
+        self._partial_message.clear()
         return message

@@ -65,18 +65,18 @@ class MeshNetwork:
         self._topology = Topology()
         self._graph_key = -1
         self.graph = EMPTY
-        self._rewired: set[PeerName] = set()
+        self._peers_with_link_changes: set[PeerName] = set()
         """The peers whose links changed since the last refresh."""
         self.reachable: frozenset[PeerName] = frozenset((local_peer,))
         self._has_new_records = False
         """Whether any peer published a new record of itself since the last refresh."""
-        self._refused: list[str] = []
-        self._views: dict[PeerName, PeerView] = {}
+        self._rejection_reasons: list[str] = []
+        self._peer_views: dict[PeerName, PeerView] = {}
         """The views that `peers` has built and that are still valid. A change of one peer rebuilds only its view."""
         self._sorted_views: list[PeerView] | None = None
         """The cached result of `peers`; None after a change."""
-        self._renamed: set[PeerName] = set()
-        """The peers whose nickname is outdated in the links of `_views`."""
+        self._renamed_peers: set[PeerName] = set()
+        """The peers whose nickname is outdated in the links of `_peer_views`."""
 
     @property
     def is_stale(self) -> bool:
@@ -91,8 +91,8 @@ class MeshNetwork:
                 self._set_peer(change.owner, self._decode_peer_record(change.value))
             elif change.key == topology.LINKS_KEY and change.owner != self._local_peer:
                 self._set_links(change.owner, self._decode_links_record(change.owner, change.value))
-        refused = self._refused
-        self._refused = []
+        refused = self._rejection_reasons
+        self._rejection_reasons = []
         return refused
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
@@ -103,11 +103,11 @@ class MeshNetwork:
     def refresh(self) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
         is_rewired = self._graph_key != self._topology.fingerprint
-        is_large_topology_change = is_rewired and len(self._rewired) > limits.MASS_CHANGE_PEERS
+        is_large_topology_change = is_rewired and len(self._peers_with_link_changes) > limits.MASS_CHANGE_PEERS
         if is_rewired:
             self._graph_key = self._topology.fingerprint
             self.graph = self._route_cache.graphs.get(self._graph_key, self._build_graph)
-            self._rewired.clear()
+            self._peers_with_link_changes.clear()
         has_new_peer_records = self._has_new_records
         self._has_new_records = False
         before = self.reachable
@@ -147,18 +147,18 @@ class MeshNetwork:
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
         if self._sorted_views is None:
-            valid = self._views
-            renamed = self._renamed
-            self._renamed = set()
+            valid = self._peer_views
+            renamed = self._renamed_peers
+            self._renamed_peers = set()
             if renamed:
                 valid = {
                     name: view for name, view in valid.items() if renamed.isdisjoint([link.peer for link in view.links])
                 }
-            self._views = {
+            self._peer_views = {
                 name: valid.get(name) or self._peer_view(name)
                 for name in sorted(self._topology.peers.keys() | self.reachable)
             }
-            self._sorted_views = list(self._views.values())
+            self._sorted_views = list(self._peer_views.values())
         return self._sorted_views.copy()
 
     def nicknames(self) -> dict[PeerName, str]:
@@ -185,21 +185,21 @@ class MeshNetwork:
 
     def _build_graph(self) -> Graph:
         claims = {name: record.established_peers for name, record in self._topology.links.items()}
-        return self.graph.with_links(claims, self._rewired)
+        return self.graph.with_links(claims, self._peers_with_link_changes)
 
     def _invalidate(self, name: PeerName) -> None:
-        self._views.pop(name, None)
+        self._peer_views.pop(name, None)
         self._sorted_views = None
 
     def _set_peer(self, owner: PeerName, record: PeerRecord | None) -> None:
         before = self.nickname(owner)
         self._has_new_records |= self._topology.set_peer(owner, record)
-        if self._views and self.nickname(owner) != before:
-            self._renamed.add(owner)
+        if self._peer_views and self.nickname(owner) != before:
+            self._renamed_peers.add(owner)
 
     def _set_links(self, owner: PeerName, record: PeerLinksRecord) -> None:
         if self._topology.set_links(owner, record):
-            self._rewired.add(owner)
+            self._peers_with_link_changes.add(owner)
 
     def _decode_peer_record(self, value: bytes | None) -> PeerRecord | None:
         if value is None:
@@ -207,7 +207,7 @@ class MeshNetwork:
         try:
             return self._route_cache.peers.get(value, lambda: topology.decode_peer(value))
         except RemoteError:
-            self._refused.append(BAD_PEER_RECORD)
+            self._rejection_reasons.append(BAD_PEER_RECORD)
             return None
 
     def _decode_links_record(self, owner: PeerName, value: bytes | None) -> PeerLinksRecord:
@@ -216,7 +216,7 @@ class MeshNetwork:
         try:
             return self._route_cache.links.get((owner, value), lambda: topology.decode_links(owner, value))
         except RemoteError:
-            self._refused.append(BAD_LINKS_RECORD)
+            self._rejection_reasons.append(BAD_LINKS_RECORD)
             return NO_LINKS
 
     def _find_addresses(self) -> Addresses:

@@ -38,7 +38,7 @@ class Graph:
 
     def __init__(self, neighbours: dict[PeerName, tuple[PeerName, ...]]) -> None:
         self.neighbours = neighbours
-        self._trees: dict[PeerName, Tree] = {}
+        self._shortest_path_trees: dict[PeerName, Tree] = {}
         self._component_of: dict[PeerName, frozenset[PeerName]] = {}
 
     def with_links(self, published_links: Claims, rewired: Iterable[PeerName]) -> "Graph":
@@ -61,8 +61,8 @@ class Graph:
             _set_neighbours(neighbours, name, after)
         graph = Graph(neighbours)
         if len(gained) + len(lost) <= limits.MAX_EDGES_CARRIED_OVER:
-            graph._trees = {
-                root: tree for root, tree in self._trees.items() if not _affects_tree(tree, root, gained, lost)
+            graph._shortest_path_trees = {
+                root: tree for root, tree in self._shortest_path_trees.items() if not _affects_tree(tree, root, gained, lost)
             }
         return graph
 
@@ -78,9 +78,9 @@ class Graph:
 
     def shortest_path_tree(self, root: PeerName) -> Tree:
         """Return the tree of shortest paths from a root."""
-        tree = self._trees.get(root)
+        tree = self._shortest_path_trees.get(root)
         if tree is None:
-            tree = self._trees[root] = _breadth_first_tree(self.neighbours, root)
+            tree = self._shortest_path_trees[root] = _breadth_first_tree(self.neighbours, root)
         return tree
 
     def children(self, root: PeerName, origin: PeerName) -> list[PeerName]:

@@ -32,14 +32,14 @@ class UnicastRouter:
         self._connections = connections
         self._sender = sender
         self._effects = effects
-        self._refused = refused
+        self._rejection_counts = refused
 
     def receive(self, connection: MeshConnection, message: Unicast) -> None:
         """Deliver or relay a received unicast message."""
         if message.hop_count == 0 and message.source != connection.peer:
-            self._refused["unicast under another's name"] += 1
+            self._rejection_counts["unicast under another's name"] += 1
         elif message.hop_count >= limits.MAX_HOPS:
-            self._refused["unicast in a loop"] += 1
+            self._rejection_counts["unicast in a loop"] += 1
         else:
             self.route(replace(message, hop_count=message.hop_count + 1))
 
@@ -50,9 +50,9 @@ class UnicastRouter:
             return
         connection = self._next_hop(message.destination)
         if connection is None:
-            self._refused["unicast without a route"] += 1
+            self._rejection_counts["unicast without a route"] += 1
         elif not self._sender.relay(connection, message):
-            self._refused["unicast over a congested link"] += 1
+            self._rejection_counts["unicast over a congested link"] += 1
 
     def _next_hop(self, destination: PeerName) -> MeshConnection | None:
         chosen = self._connections.chosen

@@ -27,7 +27,7 @@ class DesiredForwarding:
         self.has_ipv6 = True
         """Whether the bridge accepts neighbour entries of IPv6. Call `mark_all_dirty` after a change."""
         self._is_all_dirty = True
-        self._local = NO_LOCAL
+        self._local_entries = NO_LOCAL
         self._vteps: Mapping[PeerName, Packed] | None = None
         self._endpoint_list: Sequence[Endpoint] | None = None
         self._endpoints: dict[int, Endpoint] = {}
@@ -73,8 +73,8 @@ class DesiredForwarding:
 
         `macs` and `addresses` are the container MACs and IPs that may have changed since the last call.
         """
-        self._dirty_addresses |= local.bridge_addresses ^ self._local.bridge_addresses
-        self._local = local
+        self._dirty_addresses |= local.bridge_addresses ^ self._local_entries.bridge_addresses
+        self._local_entries = local
         self._dirty_addresses.update(addresses)
         self._departed_addresses.update(address for address in addresses if address not in local.neighbours)
         for mac in macs:
@@ -90,7 +90,7 @@ class DesiredForwarding:
         """Yield the FDB and neighbour changes in batches. Only entries marked as dirty are compared with the kernel."""
         if self._is_all_dirty:
             self._dirty_macs |= self._by_mac.keys() | actual.vtep_by_mac.keys()
-            self._dirty_addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local.neighbours.keys()
+            self._dirty_addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local_entries.neighbours.keys()
         for macs in batches(sorted(self._dirty_macs)):
             pairs = [(mac, actual.vtep_by_mac.get(mac), self.vtep_for(mac, actual)) for mac in macs]
             yield ForwardingChange(
@@ -117,7 +117,7 @@ class DesiredForwarding:
 
     def vtep_for(self, mac: Mac, actual: ForwardingEntries) -> Packed | None:
         """Return the VTEP address for a MAC; None if the MAC needs no FDB entry."""
-        if mac in self._local.macs:
+        if mac in self._local_entries.macs:
             return None
         if self._vteps is None or self._endpoint_list is None:
             return actual.vtep_by_mac.get(mac)
@@ -128,15 +128,15 @@ class DesiredForwarding:
         """Return the MAC with which the bridge answers ARP or NDP for an IP; None if the bridge must not answer."""
         if len(address) != 4 and not self.has_ipv6:
             return None
-        local = self._local.neighbours.get(address)
-        if local is not None or address in self._local.bridge_addresses:
+        local = self._local_entries.neighbours.get(address)
+        if local is not None or address in self._local_entries.bridge_addresses:
             return local
         if self._vteps is None or self._endpoint_list is None:
             return None if address in self._departed_addresses else actual.neighbours.get(address)
         candidates = [
             (endpoint.peer or "", mac)
             for endpoint in self._by_address.get(address, ())
-            if (mac := _mac_of(endpoint)) not in self._local.macs and self._preferred_endpoint(mac) is endpoint
+            if (mac := _mac_of(endpoint)) not in self._local_entries.macs and self._preferred_endpoint(mac) is endpoint
         ]
         return min(candidates)[1] if candidates else None
 

@@ -34,12 +34,12 @@ class BridgeAddressManager:
         self._overlay = overlay
         self._netlink = netlink
         self._namespace = namespace
-        self._repairs = repairs
+        self._repair_log = repairs
         self.has_enabled_forwarding = False
         self._addresses: set[IPInterface] = set()
-        self._masqueraded: set[IPInterface] = set()
+        self._masqueraded_addresses: set[IPInterface] = set()
         """The addresses that are exposed with masquerading, which applies to their subnets."""
-        self._exposed: set[IPInterface] = set()
+        self._exposed_addresses: set[IPInterface] = set()
         """The addresses whose subnets this host routes to external hosts, with or without masquerading."""
 
     @property
@@ -55,7 +55,7 @@ class BridgeAddressManager:
     @property
     def exposed_subnets(self) -> frozenset[IPNetwork]:
         """Return the container subnets that `weave expose` has made reachable from external hosts through this host."""
-        return frozenset(address.network for address in self._exposed)
+        return frozenset(address.network for address in self._exposed_addresses)
 
     def adopt_existing_addresses(self) -> None:
         """Treat all IPs that are on the bridge at start-up as weave's. `restore` later replaces this set of IPs."""
@@ -63,8 +63,8 @@ class BridgeAddressManager:
 
     def reconcile(self) -> None:
         """Add missing addresses to the bridge. Also enable IPv4 forwarding if an IPv4 subnet is masqueraded."""
-        if any(address.version == 4 for address in self._masqueraded) and self._enable_forwarding():
-            self._repairs.record(
+        if any(address.version == 4 for address in self._masqueraded_addresses) and self._enable_forwarding():
+            self._repair_log.record(
                 "forward",
                 "another program set net.ipv4.ip_forward to 0, which cut off containers from "
                 "external hosts; the router set it to 1 again",
@@ -83,9 +83,9 @@ class BridgeAddressManager:
 
         The host routes the subnets of `masqueraded` with SNAT, and the subnets of `exposed` without SNAT.
         """
-        self._exposed = {*masqueraded, *exposed}
+        self._exposed_addresses = {*masqueraded, *exposed}
         missing = list(in_order(set(interfaces) - self._addresses))
-        self._masqueraded = set(masqueraded)
+        self._masqueraded_addresses = set(masqueraded)
         self._addresses = set(interfaces)
         await self._set_overlay_subnets(self._addresses)
         self._add_addresses(missing)
@@ -118,25 +118,25 @@ class BridgeAddressManager:
 
     async def expose(self, interface: IPInterface, *, masquerade: bool) -> None:
         """Route between external hosts and the subnet of this bridge IP, optionally with masquerading."""
-        self._exposed.add(interface)
+        self._exposed_addresses.add(interface)
         await self._set_masquerade(interface, enabled=masquerade)
 
     async def unexpose(self, interface: IPInterface) -> None:
         """Undo `expose` for one bridge IP. The subnet stays routed while it contains another exposed bridge IP."""
-        self._exposed.discard(interface)
+        self._exposed_addresses.discard(interface)
         await self._set_masquerade(interface, enabled=False)
 
     async def _set_masquerade(self, interface: IPInterface, *, enabled: bool) -> None:
         if enabled:
-            self._masqueraded.add(interface)
+            self._masqueraded_addresses.add(interface)
         else:
-            self._masqueraded.discard(interface)
+            self._masqueraded_addresses.discard(interface)
         await self._update_masquerading()
 
     async def _update_masquerading(self) -> None:
         """Update the set of subnets that the firewall masquerades."""
         before = self._overlay.firewall.masqueraded
-        after = frozenset(address.network for address in self._masqueraded)
+        after = frozenset(address.network for address in self._masqueraded_addresses)
         if any(subnet.version == 4 for subnet in after):
             self._enable_forwarding()
         if after == before:

@@ -47,7 +47,7 @@ class ForwardingTable:
         self._netlink = netlink
         self._bridge = 0
         self._tunnels: dict[int, int] = {}
-        self._floods: set[Packed] = set()
+        self._flood_vteps: set[Packed] = set()
         self._multicast_entries: set[tuple[Mac, Packed]] = set()
         self._macs: dict[Mac, Packed] = {}
         self._neighbours: dict[Packed, Mac] = {}
@@ -56,7 +56,7 @@ class ForwardingTable:
     def cached_entries(self) -> ForwardingEntries:
         """Return the cached copy of the kernel's FDB and neighbour entries."""
         return ForwardingEntries(
-            frozenset(self._floods), self._macs, self._neighbours, frozenset(self._multicast_entries)
+            frozenset(self._flood_vteps), self._macs, self._neighbours, frozenset(self._multicast_entries)
         )
 
     def neighbour_mac(self, address: Packed) -> Mac | None:
@@ -66,7 +66,7 @@ class ForwardingTable:
     def has_fdb_entry(self, mac: Mac, vtep: Packed | None) -> bool:
         """Return whether the cache has an FDB entry for this MAC and VTEP. A VTEP of None selects the bridge's FDB."""
         if mac == FLOOD:
-            return vtep in self._floods
+            return vtep in self._flood_vteps
         if mac[0] & _GROUP_BIT:
             return (mac, vtep) in self._multicast_entries
         cached = self._macs.get(mac)
@@ -89,7 +89,7 @@ class ForwardingTable:
                 yield len(entries)
         self._bridge = bridge
         self._tunnels = {ADDRESS_BYTES[version]: device for version, device in tunnels.items()}
-        self._floods = table._floods
+        self._flood_vteps = table._flood_vteps
         self._multicast_entries = table._multicast_entries
         self._macs = table._macs
         self._neighbours = table._neighbours
@@ -103,7 +103,7 @@ class ForwardingTable:
                 mac = Mac(entry.mac)
                 vtep = None if entry.destination is None else Packed(entry.destination)
                 if mac == FLOOD and vtep is not None:
-                    self._floods.add(vtep)
+                    self._flood_vteps.add(vtep)
                 elif mac[0] & _GROUP_BIT and vtep is not None:
                     self._multicast_entries.add((mac, vtep))
                 elif vtep is not None or (entry.is_bridge_entry and entry.flags & NTF_EXT_LEARNED):
@@ -127,7 +127,7 @@ class ForwardingTable:
             done = self._add_entries(
                 [messages.append_vxlan_fdb(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps]
             )
-            self._floods.update(vteps)
+            self._flood_vteps.update(vteps)
             yield done
         for copies in _batches(change.multicast_entries):
             done = self._add_entries([self._add_multicast(mac, vtep) for mac, vtep in copies])
@@ -162,7 +162,7 @@ class ForwardingTable:
             done = self._remove_entries(
                 [messages.delete_vxlan_fdb(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps]
             )
-            self._floods.difference_update(vteps)
+            self._flood_vteps.difference_update(vteps)
             yield done
 
     def _set_unicast(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:

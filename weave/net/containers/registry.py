@@ -47,25 +47,25 @@ class VethRegistry:
         """The MAC for each address. If several interfaces have the address, the newest interface wins."""
         self.by_index: dict[int, VethRecord] = {}
         """The records by the ifindex of the host end."""
-        self._indexes: dict[int, Key] = {}
+        self._keys_by_ifindex: dict[int, Key] = {}
         self._containers: dict[str, dict[str, VethRecord]] = {}
-        self._owners: dict[Packed, list[Mac]] = {}
-        self._removing: set[Key] = set()
+        self._macs_by_ip: dict[Packed, list[Mac]] = {}
+        self._expected_removals: set[Key] = set()
         self._changed_macs = {bridge_mac}
         self._changed_addresses: set[Packed] = set()
 
     def has_index(self, index: int) -> bool:
         """Return whether a device is the host end of a registered veth pair that is not being removed."""
-        return index in self._indexes and self._indexes[index] not in self._removing
+        return index in self._keys_by_ifindex and self._keys_by_ifindex[index] not in self._expected_removals
 
     @contextmanager
     def expect_removal(self, key: Key) -> Iterator[None]:
         """Mark a veth pair as being removed by weave, so that its removal is not treated as drift."""
-        self._removing.add(key)
+        self._expected_removals.add(key)
         try:
             yield
         finally:
-            self._removing.discard(key)
+            self._expected_removals.discard(key)
 
     def records_of(self, container: str) -> Mapping[str, VethRecord]:
         """Return the veth pair records of one container, by interface name."""
@@ -77,10 +77,10 @@ class VethRegistry:
         self.pairs[key] = record
         self._containers.setdefault(key[0], {})[key[1]] = record
         self.macs[record.mac] += 1
-        self._indexes[record.index] = key
+        self._keys_by_ifindex[record.index] = key
         self.by_index[record.index] = record
         for address in record.packed_addresses:
-            self._owners.setdefault(address, []).append(record.mac)
+            self._macs_by_ip.setdefault(address, []).append(record.mac)
             self.neighbours[address] = record.mac
         self._mark_addresses_changed(record)
 
@@ -95,15 +95,15 @@ class VethRegistry:
         self.macs[record.mac] -= 1
         if not self.macs[record.mac]:
             del self.macs[record.mac]
-        self._indexes.pop(record.index, None)
+        self._keys_by_ifindex.pop(record.index, None)
         self.by_index.pop(record.index, None)
         for address in record.packed_addresses:
-            owners = self._owners[address]
+            owners = self._macs_by_ip[address]
             owners.remove(record.mac)
             if owners:
                 self.neighbours[address] = owners[-1]
             else:
-                del self._owners[address], self.neighbours[address]
+                del self._macs_by_ip[address], self.neighbours[address]
         self._mark_addresses_changed(record)
 
     def replace(self, pairs: Mapping[Key, VethRecord]) -> None:

@@ -68,8 +68,8 @@ class VethPairManager:
     ) -> None:
         self.created = 0
         self.removed = 0
-        self._guard = guard
-        self._repairs = repairs
+        self._source_guard = guard
+        self._repair_log = repairs
         self._config = config
         self._mtu = mtu
         self._netlink = netlink
@@ -77,9 +77,9 @@ class VethPairManager:
         self._identity = namespace_identity(namespace)
         self.registry = VethRegistry(Mac(mac_bytes(naming.bridge_mac(config.peer))))
         """The veth pairs that the last `scan` found, and the pairs attached since."""
-        self._grants = dict(grants)
+        self._pre_restart_assignments = dict(grants)
         """The assignments of the previous router process for veth pairs that `scan` has not found yet."""
-        self._jobs = trio.Semaphore(limits.KERNEL_JOBS)
+        self._kernel_job_slots = trio.Semaphore(limits.KERNEL_JOBS)
         self._sockets = ExitStack()
         self._idle_sockets: list[Netlink] = []
         self._host_namespace = open_namespace(OWN)
@@ -113,7 +113,7 @@ class VethPairManager:
 
     def _apply_assigned_addresses(self, attachment: Attachment, *, adopting: bool) -> Attachment:
         unknown = AssignedAddresses(attachment.mac, attachment.addresses if adopting else ())
-        grant = self._grants.pop((attachment.container, attachment.interface), unknown)
+        grant = self._pre_restart_assignments.pop((attachment.container, attachment.interface), unknown)
         return replace(attachment, mac=grant.mac, addresses=grant.addresses)
 
     def reconcile(self, bridge: int) -> int:
@@ -139,7 +139,7 @@ class VethPairManager:
                 "repaired the settings of a container's bridge port",
                 extra=fields(container=end.container, interface=end.interface, device=end.link.name),
             )
-            self._repairs.record(
+            self._repair_log.record(
                 "forwarding",
                 f"the bridge port {end.link.name} of {naming.short_id(end.container)} {fault}; the router reset it",
                 trio.current_time(),
@@ -176,7 +176,7 @@ class VethPairManager:
             host_mac = self.host_end_name_and_mac(request.container, request.interface)[1]
             veth_pair = VethPair(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
             addresses = frozenset(Packed(address.packed) for address in request.addresses)
-            with self._guard.allow_with_rollback(GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)):
+            with self._source_guard.allow_with_rollback(GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)):
                 async with self._pooled_netlink() as socket:
                     if request.waits_as is None:
                         job = partial(veth.attach, veth_pair, socket)
@@ -185,7 +185,7 @@ class VethPairManager:
                         index, attachment = veth.create_on_host(veth_pair, socket)
         joined = _merge_veth_record(index, attachment, before)
         self.registry.put((request.container, request.interface), joined)
-        self._grants.pop((request.container, request.interface), None)
+        self._pre_restart_assignments.pop((request.container, request.interface), None)
         self.created += 1
         self.allow_sibling_interface_ips([joined.attachment])
         return joined.attachment
@@ -199,7 +199,7 @@ class VethPairManager:
         for attachment in attachments:
             for sibling in self._same_subnet_attachments(attachment):
                 for port, others in ((attachment, sibling), (sibling, attachment)):
-                    self._guard.allow_source_ips(
+                    self._source_guard.allow_source_ips(
                         GuardedPort(
                             port.host_interface,
                             Mac(mac_bytes(port.mac)),
@@ -229,10 +229,10 @@ class VethPairManager:
         # Update the registry only now: until here `scan` would find the veth pair again, and its removal may fail.
         known = self.registry.pairs.get((container, interface))
         for other in [] if known is None else self._same_subnet_attachments(known.attachment):
-            self._guard.revoke_source_addresses(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
+            self._source_guard.revoke_source_addresses(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
         self.registry.drop((container, interface))
-        self._grants.pop((container, interface), None)
-        self._guard.revoke_source_addresses(name)
+        self._pre_restart_assignments.pop((container, interface), None)
+        self._source_guard.revoke_source_addresses(name)
         self.removed += existed
         return existed
 
@@ -247,7 +247,7 @@ class VethPairManager:
             raise EnvironmentFailure(
                 f"cannot rename {interface} of container {naming.short_id(container)}: the interface no longer exists"
             )
-        self._guard.allow_source_ips(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
+        self._source_guard.allow_source_ips(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
         async with self._pooled_netlink() as socket:
             socket.run(
                 [
@@ -261,7 +261,7 @@ class VethPairManager:
         attachment = replace(known.attachment, container=new_container, host_interface=name)
         self.registry.drop((container, interface))
         self.registry.put((new_container, interface), replace(known, attachment=attachment))
-        self._guard.revoke_source_addresses(naming.host_veth_name(container, interface))
+        self._source_guard.revoke_source_addresses(naming.host_veth_name(container, interface))
 
     async def remove_addresses(
         self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
@@ -271,7 +271,7 @@ class VethPairManager:
         if where is not None:
             with namespace(where) as descriptor:
                 await run_in_netns_async(descriptor, lambda _: veth.remove_addresses(interface, addresses))
-        self._guard.revoke_source_addresses(naming.host_veth_name(container, interface), addresses)
+        self._source_guard.revoke_source_addresses(naming.host_veth_name(container, interface), addresses)
         known = self.registry.pairs.get((container, interface))
         if known is not None:
             kept = tuple(address for address in known.attachment.addresses if address not in addresses)
@@ -335,14 +335,14 @@ class VethPairManager:
 
     async def _run_job_in_netns(self, descriptor: int, job: Callable[[ExitStack], T]) -> T:
         """Run a short job in a network namespace. Use a thread if the job could block on the kernel's rtnl lock."""
-        if self._jobs.value == limits.KERNEL_JOBS - 1:
+        if self._kernel_job_slots.value == limits.KERNEL_JOBS - 1:
             return run_inline_in_netns(descriptor, self._host_namespace, job)
         return await run_in_netns_async(descriptor, job)
 
     @asynccontextmanager
     async def _pooled_netlink(self) -> AsyncIterator[Netlink]:
         """Provide a netlink socket for the host's namespace, from a pool of open sockets."""
-        async with self._jobs:
+        async with self._kernel_job_slots:
             socket = (
                 self._idle_sockets.pop()
                 if self._idle_sockets

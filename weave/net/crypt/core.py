@@ -52,12 +52,12 @@ class EncryptedTunnelCore:
     ) -> None:
         self.refused = 0
         """The number of invalid or forged key exchange messages and probes."""
-        self._host = host
+        self._local_config = host
         self._wireguard = wireguard
         self._rng = rng
         self._entropy = entropy
         self._peers: dict[PeerName, PeerTunnels] = {}
-        self._epochs: dict[bytes, PeerName] = {}
+        self._peers_by_epoch: dict[bytes, PeerName] = {}
         self._adopted_keys = adopted.wireguard_keys
         self._adopted_pairs = dict(adopted.outbound_spis or {})
         self._adopted_until = now + limits.KEPT_S
@@ -74,7 +74,7 @@ class EncryptedTunnelCore:
         peers = (peer.desired_wireguard() for peer in self._peers.values())
         return DesiredWireGuardDevice(
             self._wireguard.private,
-            self._host.tunnel_support.wireguard_port,
+            self._local_config.tunnel_support.wireguard_port,
             tuple(peer for peer in peers if peer is not None),
             self._adopted_keys,
         )
@@ -143,15 +143,15 @@ class EncryptedTunnelCore:
 
     def set_segment_mtu(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
-        self._host = replace(self._host, segment_mtu=segment_mtu)
+        self._local_config = replace(self._local_config, segment_mtu=segment_mtu)
         for peer in self._peers.values():
-            peer.set_local_host(self._host)
+            peer.set_local_host(self._local_config)
 
     def set_password_keys(self, password_keys: tuple[bytes, ...]) -> None:
         """Replace the pre-shared keys of the key exchange. Existing tunnels keep their keys until they are rekeyed."""
-        self._host = replace(self._host, identity=replace(self._host.identity, password_keys=password_keys))
+        self._local_config = replace(self._local_config, identity=replace(self._local_config.identity, password_keys=password_keys))
         for peer in self._peers.values():
-            peer.key_exchange.set_identity(self._host.identity)
+            peer.key_exchange.set_identity(self._local_config.identity)
 
     # -- events ---------------------------------------------------------------------------------------------------
 
@@ -173,7 +173,7 @@ class EncryptedTunnelCore:
                 continue
             changed.append(name)
             peer = self._peers[name] = PeerTunnels(
-                self._host,
+                self._local_config,
                 desired,
                 adopted=self._adopted_tunnels(desired),
                 rng=self._rng,
@@ -219,7 +219,7 @@ class EncryptedTunnelCore:
         except WireError:
             self.refused += 1
             return []
-        name = self._epochs.get(probe.epoch, PeerName(""))
+        name = self._peers_by_epoch.get(probe.epoch, PeerName(""))
         peer = self._peers.get(name)
         epoch = next((epoch for epoch in peer.key_exchange.epochs() if epoch.id == probe.epoch), None) if peer else None
         if (
@@ -299,10 +299,10 @@ class EncryptedTunnelCore:
                 continue
             link = self._links[name] = peer.link(now)
             changed = changed or before is None or _link_change_key(before) != _link_change_key(link)
-            self._epochs |= {epoch.id: name for epoch in peer.key_exchange.epochs()}
+            self._peers_by_epoch |= {epoch.id: name for epoch in peer.key_exchange.epochs()}
             effects += self._release_replaced_tunnels(peer, link)
-        if len(self._epochs) > MAX_EPOCHS_PER_PEER * (1 + len(self._peers)):
-            self._epochs = {
+        if len(self._peers_by_epoch) > MAX_EPOCHS_PER_PEER * (1 + len(self._peers)):
+            self._peers_by_epoch = {
                 epoch.id: name for name, peer in self._peers.items() for epoch in peer.key_exchange.epochs()
             }
         return [*effects, LinksChanged()] if changed else effects

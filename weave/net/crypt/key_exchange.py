@@ -67,12 +67,12 @@ class KeyExchange:
         self._is_initiator = identity.name < peer
         ends = (identity.name, peer) if self._is_initiator else (peer, identity.name)
         self._prologue = wire.prologue(*ends)
-        self._pair: UnderlayAddressPair | None = None
-        self._previous: KeyEpoch | None = None
+        self._address_pair: UnderlayAddressPair | None = None
+        self._previous_epoch: KeyEpoch | None = None
         self._previous_until = inf
-        self._offer: PendingOffer | None = None
-        self._pending: PendingKeyExchange | None = None
-        self._confirm: bytes | None = None
+        self._pending_offer: PendingOffer | None = None
+        self._pending_exchange: PendingKeyExchange | None = None
+        self._confirm_message: bytes | None = None
         self._confirms_left = 0
         self._confirm_at = inf
         self._rekey_at = inf
@@ -92,15 +92,15 @@ class KeyExchange:
 
     def set_underlay_ips(self, pair: UnderlayAddressPair | None, now: float) -> list[Effect]:
         """Set the local and remote underlay IPs for IPsec; None disables IPsec. SAs for the old IPs are removed."""
-        if pair == self._pair:
+        if pair == self._address_pair:
             return []
-        self._pair = pair
+        self._address_pair = pair
         for epoch in self.epochs():
             self._drop_epoch(epoch)
         if self.current is not None:
             self.current = replace(self.current, inbound_sa=None, outbound_sa=None, no_esp_reason="")
-        self._previous = None
-        self._pending = None
+        self._previous_epoch = None
+        self._pending_exchange = None
         if pair is not None:
             self._retry_soon(now)
         return self._run_due_timers(now)
@@ -114,7 +114,7 @@ class KeyExchange:
     def set_identity(self, identity: LocalIdentity) -> None:
         """Set this host's keys for future key exchanges. An unanswered key offer is replaced by a new offer."""
         self._identity = identity
-        self._offer = None
+        self._pending_offer = None
 
     def retry_now(self, now: float) -> list[Effect]:
         """Retry the key exchange now, because the peer is reachable again."""
@@ -126,20 +126,20 @@ class KeyExchange:
         """Discard all keys that were negotiated with this peer; return the requests that remove their IPsec SAs."""
         for epoch in self.epochs():
             self._drop_epoch(epoch)
-        self.current = self._previous = self._pending = None
+        self.current = self._previous_epoch = self._pending_exchange = None
         effects = self._effects
         self._effects = []
         return effects
 
     def epochs(self) -> list[KeyEpoch]:
         """Return the key epochs that are valid for inbound traffic, newest first."""
-        pending = None if self._pending is None else self._pending.epoch
-        return [epoch for epoch in (pending, self.current, self._previous) if epoch is not None]
+        pending = None if self._pending_exchange is None else self._pending_exchange.epoch
+        return [epoch for epoch in (pending, self.current, self._previous_epoch) if epoch is not None]
 
     def installed_associations(self) -> list[SecurityAssociation]:
         """Return the installed IPsec SAs. An unconfirmed key exchange has only an inbound SA."""
-        held = [] if self._pending is None else [self._pending.epoch.inbound_sa]
-        for epoch in filter(None, (self.current, self._previous)):
+        held = [] if self._pending_exchange is None else [self._pending_exchange.epoch.inbound_sa]
+        for epoch in filter(None, (self.current, self._previous_epoch)):
             held += [epoch.inbound_sa, epoch.outbound_sa]
         return [association for association in held if association is not None]
 
@@ -178,8 +178,8 @@ class KeyExchange:
         return self._run_due_timers(now)
 
     def _on_offer(self, message: wire.KeyMessage, now: float) -> None:
-        if self._pending is not None and self._pending.offer == message.body:
-            self._effects.append(SendKeyExchangeMessage(self._pending.answer))
+        if self._pending_exchange is not None and self._pending_exchange.offer == message.body:
+            self._effects.append(SendKeyExchangeMessage(self._pending_exchange.answer))
             return
         state = self._new_handshake(self._identity.password_keys)
         remote = wire.unpack_parameters(state.read_message(message.body))
@@ -190,23 +190,23 @@ class KeyExchange:
             self._effects.append(SendKeyExchangeMessage(wire.encode(wire.STALE, message.id, floor)))
             raise WireError("stale key offer: replayed, or older than the latest offer")
         self._latest_received = remote.incarnation, remote.sequence
-        if self._pending is not None and remote.current_epoch == self._pending.epoch.id:
+        if self._pending_exchange is not None and remote.current_epoch == self._pending_exchange.epoch.id:
             self._activate_pending_epoch(now)
         local = self._local_parameters(remote)
         answer = wire.encode(wire.ACCEPT, message.id, state.write_message(wire.pack_parameters(local)))
         epoch = self._derive_epoch(state, local, remote, self._identity.password_keys[0])
-        if self._pending is not None:
-            self._drop_epoch(self._pending.epoch)
-        self._pending = PendingKeyExchange(epoch, message.body, answer)
+        if self._pending_exchange is not None:
+            self._drop_epoch(self._pending_exchange.epoch)
+        self._pending_exchange = PendingKeyExchange(epoch, message.body, answer)
         if epoch.inbound_sa is not None:
             self._effects.append(key_effects.AddIpsecSa(epoch.inbound_sa))
         self._effects.append(SendKeyExchangeMessage(answer))
 
     def _on_accept(self, message: wire.KeyMessage, now: float) -> None:
-        offer = self._offer
+        offer = self._pending_offer
         if offer is None or message.id != offer.id:
             return
-        self._offer = None  # the handshake state is useless after an invalid message
+        self._pending_offer = None  # the handshake state is useless after an invalid message
         remote = wire.unpack_parameters(offer.state.read_message(message.body))
         epoch = self._derive_epoch(
             offer.state, offer.parameters, remote, self._identity.password_keys[offer.state.psk_index]
@@ -215,22 +215,22 @@ class KeyExchange:
             self._effects.append(key_effects.AddIpsecSa(epoch.inbound_sa))
         self._activate_epoch(epoch, now)
         confirm = wire.confirmation_mac(keys.confirmation_key(epoch.send_key), wire.CONFIRM, epoch.id)
-        self._confirm = wire.encode(wire.CONFIRM, epoch.id, confirm)
+        self._confirm_message = wire.encode(wire.CONFIRM, epoch.id, confirm)
         self._confirms_left = limits.CONFIRM_ATTEMPTS
         self._confirm_at = now
 
     def _on_offer_rejected_as_stale(self, message: wire.KeyMessage, now: float) -> None:
-        offer = self._offer
+        offer = self._pending_offer
         if offer is None or message.id != offer.id:
             return
-        self._offer = None
+        self._pending_offer = None
         self._latest_sent = max(
             self._latest_sent, wire.unpack_min_offer_sequence(offer.state.read_message(message.body))
         )
         self._retry_soon(now)
 
     def _on_confirm(self, message: wire.KeyMessage, now: float) -> None:
-        pending = self._pending
+        pending = self._pending_exchange
         if pending is not None and message.id == pending.epoch.id:
             self._verify_mac(pending.epoch, message)
             self._activate_pending_epoch(now)
@@ -242,17 +242,17 @@ class KeyExchange:
         self._effects.append(SendKeyExchangeMessage(wire.encode(wire.DONE, message.id, done)))
 
     def _activate_pending_epoch(self, now: float) -> None:
-        assert self._pending is not None
-        epoch = self._pending.epoch
-        self._pending = None
+        assert self._pending_exchange is not None
+        epoch = self._pending_exchange.epoch
+        self._pending_exchange = None
         self._activate_epoch(epoch, now)
         self._previous_until = now + limits.GRACE_S
 
     def _on_confirm_ack(self, message: wire.KeyMessage, now: float) -> None:
-        if self.current is None or message.id != self.current.id or self._confirm is None:
+        if self.current is None or message.id != self.current.id or self._confirm_message is None:
             return
         self._verify_mac(self.current, message)
-        self._confirm = None
+        self._confirm_message = None
         self._confirm_at = inf
         self._previous_until = now + limits.GRACE_S
 
@@ -264,10 +264,10 @@ class KeyExchange:
     # -- work ---------------------------------------------------------------------------------------------------
 
     def _run_due_timers(self, now: float) -> list[Effect]:
-        if self._previous is not None and self._previous_until <= now:
-            self._drop_epoch(self._previous)
-            self._previous = None
-        if self._previous is None:
+        if self._previous_epoch is not None and self._previous_until <= now:
+            self._drop_epoch(self._previous_epoch)
+            self._previous_epoch = None
+        if self._previous_epoch is None:
             self._previous_until = inf
         if self._confirm_at <= now:
             self._retransmit_confirm(now)
@@ -278,12 +278,12 @@ class KeyExchange:
         return effects
 
     def _retransmit_confirm(self, now: float) -> None:
-        if not self._confirms_left or self._confirm is None:
-            self._confirm = None
+        if not self._confirms_left or self._confirm_message is None:
+            self._confirm_message = None
             self._confirm_at = inf
             self._rekey_at = now
             return
-        self._effects.append(SendKeyExchangeMessage(self._confirm))
+        self._effects.append(SendKeyExchangeMessage(self._confirm_message))
         self._confirms_left -= 1
         self._confirm_at = now + limits.CONFIRM_RETRY_S
 
@@ -294,7 +294,7 @@ class KeyExchange:
         """
         if self.current is None:
             return False
-        return self._pair is None or self.current.outbound_sa is not None or bool(self.current.no_esp_reason)
+        return self._address_pair is None or self.current.outbound_sa is not None or bool(self.current.no_esp_reason)
 
     def _needs_rekey(self, now: float) -> bool:
         return not self._has_current_keys() or self._rekey_at <= now
@@ -309,7 +309,7 @@ class KeyExchange:
         self._attempt_at = now + self._backoff * self._rng.uniform(1.0, 1.25)
         self._backoff = min(2 * self._backoff, limits.MAX_OFFER_RETRY_S)
         if not self._is_initiator:
-            self._effects.append(SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._pair is not None]))))
+            self._effects.append(SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._address_pair is not None]))))
             return
         incarnation, number = self._latest_sent
         self._latest_sent = incarnation, number + 1
@@ -321,7 +321,7 @@ class KeyExchange:
             # The peer's key is invalid. The mesh admits no such peer, but one peer must never stop the others.
             self.failure = str(exc)
             return
-        self._offer = PendingOffer(state, message[: wire.ID_BYTES], terms)
+        self._pending_offer = PendingOffer(state, message[: wire.ID_BYTES], terms)
         self._effects.append(SendKeyExchangeMessage(wire.encode(wire.OFFER, b"", message)))
 
     def _new_handshake(self, psks: Sequence[bytes]) -> HandshakeState:
@@ -339,11 +339,11 @@ class KeyExchange:
         """Return the local IPsec parameters for a key offer, or for the reply to the peer's offer."""
         current = b"" if self.current is None else self.current.id
         local = KeyExchangeParameters(
-            pair=self._pair, incarnation=self._latest_sent[0], sequence=self._latest_sent[1], current_epoch=current
+            pair=self._address_pair, incarnation=self._latest_sent[0], sequence=self._latest_sent[1], current_epoch=current
         )
-        if self._pair is None:
+        if self._address_pair is None:
             return replace(local, no_esp_reason="the other end does not need IPsec now")
-        if remote is not None and remote.spi and not self._pair.matches_remote_view(remote.pair):
+        if remote is not None and remote.spi and not self._address_pair.matches_remote_view(remote.pair):
             return replace(local, no_esp_reason="there is NAT between the two hosts, which ESP does not support")
         return replace(local, spi=self._new_spi())
 
@@ -359,14 +359,14 @@ class KeyExchange:
     ) -> KeyEpoch:
         send, receive = state.split_keys()
         inbound = outbound = None
-        why = remote.no_esp_reason or local.no_esp_reason if local.pair == self._pair else ""
-        if local.spi and remote.spi and local.pair == self._pair and self._pair is not None:
-            if self._pair.matches_remote_view(remote.pair):
+        why = remote.no_esp_reason or local.no_esp_reason if local.pair == self._address_pair else ""
+        if local.spi and remote.spi and local.pair == self._address_pair and self._address_pair is not None:
+            if self._address_pair.matches_remote_view(remote.pair):
                 inbound = SecurityAssociation(
-                    self._pair.other, self._pair.own, local.spi, keys.esp_key(receive, local.spi)
+                    self._address_pair.other, self._address_pair.own, local.spi, keys.esp_key(receive, local.spi)
                 )
                 outbound = SecurityAssociation(
-                    self._pair.own, self._pair.other, remote.spi, keys.esp_key(send, remote.spi)
+                    self._address_pair.own, self._address_pair.other, remote.spi, keys.esp_key(send, remote.spi)
                 )
             else:
                 why = why or "the two hosts see each other at different addresses"
@@ -374,9 +374,9 @@ class KeyExchange:
 
     def _activate_epoch(self, epoch: KeyEpoch, now: float) -> None:
         """Switch outbound traffic to the keys of a new epoch, and schedule the next rekey."""
-        if self._previous is not None:
-            self._drop_epoch(self._previous)
-        self._previous = self.current
+        if self._previous_epoch is not None:
+            self._drop_epoch(self._previous_epoch)
+        self._previous_epoch = self.current
         self.current = epoch
         self._previous_until = inf
         self._rekey_at = now + limits.REKEY_S * self._rng.uniform(1.0 - limits.REKEY_SPREAD, 1.0)

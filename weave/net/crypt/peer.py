@@ -91,14 +91,14 @@ class PeerTunnels:
         self.monitors: dict[KernelTunnel, TunnelMonitor] = {}
         self.esp_in_use: tuple[UnderlayAddressPair, int] | None = None
         """The address pair with IPsec policies, and the outbound SPI."""
-        self._host = host
+        self._local_config = host
         self._entropy = entropy
         self._needs_esp = False
         self._drop_esp_at = inf
         """The time at which the IPsec fallback is removed because WireGuard works."""
-        self._disabled: dict[KernelTunnel, tuple[str, float]] = {}
+        self._disabled_tunnels: dict[KernelTunnel, tuple[str, float]] = {}
         """Tunnels that the local kernel rejected, each with the reason and the time of the next attempt."""
-        self._adopted = frozenset(adopted)
+        self._adopted_tunnels = frozenset(adopted)
         self._adopted_until = now + limits.ADOPTED_S
 
     # -- queries --------------------------------------------------------------------------------------------------
@@ -107,12 +107,12 @@ class PeerTunnels:
         """Return the tunnel types that both peers support, except types that the local kernel recently rejected."""
         desired = self.desired
         tunnels = common_tunnels(
-            self._host.tunnel_support,
+            self._local_config.tunnel_support,
             desired.claim,
             desired.underlay_address_pair.other.version,
             is_behind_nat=desired.translated,
         )
-        return tuple(tunnel for tunnel in tunnels if tunnel not in self._disabled)
+        return tuple(tunnel for tunnel in tunnels if tunnel not in self._disabled_tunnels)
 
     def vtep_address(self, tunnel: KernelTunnel) -> IPAddress:
         """Return the VXLAN destination address for traffic through this tunnel."""
@@ -131,7 +131,7 @@ class PeerTunnels:
         remote = desired.claim.wireguard_key
         return DesiredWireGuardPeer(
             remote,
-            keys.wireguard_psk(epoch.password_derived_key, self._host.tunnel_support.wireguard_key, remote),
+            keys.wireguard_psk(epoch.password_derived_key, self._local_config.tunnel_support.wireguard_key, remote),
             keys.inner_address(desired.peer),
             (desired.underlay_address_pair.other, desired.claim.wireguard_port),
             limits.KEEPALIVE_S if desired.translated else 0,
@@ -142,8 +142,8 @@ class PeerTunnels:
         local = self.candidate_tunnels()
         reasons: list[tuple[KernelTunnel, str]] = []
         for tunnel in KernelTunnel:
-            if tunnel in self._disabled:
-                reasons.append((tunnel, self._disabled[tunnel][0]))
+            if tunnel in self._disabled_tunnels:
+                reasons.append((tunnel, self._disabled_tunnels[tunnel][0]))
                 continue
             if tunnel not in local:
                 reasons.append(
@@ -151,10 +151,10 @@ class PeerTunnels:
                         tunnel,
                         unsupported_reason(
                             tunnel,
-                            self._host.tunnel_support,
+                            self._local_config.tunnel_support,
                             self.desired.claim,
                             self.desired.underlay_address_pair.other.version,
-                            self._host.capabilities,
+                            self._local_config.capabilities,
                         ),
                     )
                 )
@@ -181,14 +181,14 @@ class PeerTunnels:
         return min(
             self.key_exchange.deadline(),
             self._drop_esp_at,
-            self._adopted_until if self._adopted else inf,
-            *(until for _, until in self._disabled.values()),
+            self._adopted_until if self._adopted_tunnels else inf,
+            *(until for _, until in self._disabled_tunnels.values()),
             *(monitor.deadline() for monitor in self.monitors.values()),
         )
 
     def set_local_host(self, host: LocalTunnelConfig) -> None:
         """Store the local host's settings (`host`), which contain a new overlay MTU."""
-        self._host = host
+        self._local_config = host
 
     # -- events ---------------------------------------------------------------------------------------------------
 
@@ -237,14 +237,14 @@ class PeerTunnels:
 
     def disable_tunnel(self, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
         """Disable a tunnel for `REFUSED_S`, because the local kernel rejected it."""
-        self._disabled[tunnel] = reason, now + limits.REFUSED_S
+        self._disabled_tunnels[tunnel] = reason, now + limits.REFUSED_S
         return self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
         if self._adopted_until <= now:
-            self._adopted = frozenset()
-        self._disabled = {tunnel: failure for tunnel, failure in self._disabled.items() if failure[1] > now}
+            self._adopted_tunnels = frozenset()
+        self._disabled_tunnels = {tunnel: failure for tunnel, failure in self._disabled_tunnels.items() if failure[1] > now}
         local = self.candidate_tunnels()
         for tunnel in [tunnel for tunnel in self.monitors if tunnel not in local]:
             del self.monitors[tunnel]
@@ -287,7 +287,7 @@ class PeerTunnels:
 
     def _is_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
         monitor = self.monitors.get(tunnel)
-        return tunnel in self._adopted and now < self._adopted_until and (monitor is None or monitor.phase != FAILED)
+        return tunnel in self._adopted_tunnels and now < self._adopted_until and (monitor is None or monitor.phase != FAILED)
 
     def _reconcile_esp(self, local: Sequence[KernelTunnel], now: float) -> list[Effect]:
         """Set up IPsec if WireGuard is unavailable or failed; tear IPsec down a while after WireGuard recovers."""
@@ -360,9 +360,9 @@ class PeerTunnels:
     def _large_probe_bytes(self, tunnel: KernelTunnel) -> int:
         """Return the probe size that matches the largest VXLAN-encapsulated container packet."""
         version = self.vtep_address(tunnel).version
-        packet = self._host.segment_mtu + limits.VXLAN_OVERHEAD[version]
+        packet = self._local_config.segment_mtu + limits.VXLAN_OVERHEAD[version]
         if tunnel is KernelTunnel.WIREGUARD:
-            packet = min(packet, self._host.tunnel_mtu)
+            packet = min(packet, self._local_config.tunnel_mtu)
         return packet - probe_messages.UDP_OVERHEAD[version]
 
     def _tunnel_unused_reason(self, tunnel: KernelTunnel, monitor: TunnelMonitor | None) -> str:

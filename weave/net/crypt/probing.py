@@ -95,7 +95,7 @@ class TunnelMonitor:
         """For each of the latest small probes, whether it was lost."""
         self._is_lossy = False
         """Whether the tunnel failed because of high packet loss."""
-        self._count = 0
+        self._probe_count = 0
         self._next_at = now
         self._verifying_since = now
         self._retry_at = -inf
@@ -105,7 +105,7 @@ class TunnelMonitor:
         self._verified_at = inf
         self._peer_verified_at = -inf
         self._send_error = ""
-        self._suspended = False
+        self._is_suspended = False
         self.interval_factor = 1.0
         """The probe interval as a multiple of the default interval."""
         self._resume_until = -inf
@@ -115,7 +115,7 @@ class TunnelMonitor:
         """Return whether both peers have verified the tunnel with probes."""
         if self.phase != VERIFIED or self._peer_verified_at == -inf:
             return False
-        return self._suspended or now < self._resume_until or now < self._peer_verification_expires_at()
+        return self._is_suspended or now < self._resume_until or now < self._peer_verification_expires_at()
 
     @property
     def consecutive_losses(self) -> int:
@@ -124,7 +124,7 @@ class TunnelMonitor:
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        if self._suspended:
+        if self._is_suspended:
             return inf
         if self.phase == FAILED:
             return self._retry_at
@@ -135,7 +135,7 @@ class TunnelMonitor:
 
     def tick(self, now: float) -> list[ProbeRequest]:
         """Return the probes to send now."""
-        if self._suspended:
+        if self._is_suspended:
             return []
         self._extend_timeouts(now - self.deadline())
         if self.phase == FAILED:
@@ -191,9 +191,9 @@ class TunnelMonitor:
 
     def set_suspended(self, now: float, *, suspended: bool) -> None:
         """Record whether the peer's router is down. Reset the count of lost probes when that router returns."""
-        if suspended == self._suspended:
+        if suspended == self._is_suspended:
             return
-        self._suspended = suspended
+        self._is_suspended = suspended
         self._in_flight.clear()
         self._overdue_probes.clear()
         self._recent_losses.clear()
@@ -246,9 +246,9 @@ class TunnelMonitor:
         return self._verifying_since + (limits.PROVE_S + longer_s) * self._timeout.ratio_to_default
 
     def _request_probes(self, now: float) -> list[ProbeRequest]:
-        self._count += 1
+        self._probe_count += 1
         sizes = [False]
-        if self.phase == PROVING or self._lost_large or self._count % limits.LARGE_EVERY == 0:
+        if self.phase == PROVING or self._lost_large or self._probe_count % limits.LARGE_EVERY == 0:
             sizes.append(True)
         is_stale = now - self._peer_verified_at > limits.PEER_FRESH_S * self.interval_factor
         is_fast = self.phase == PROVING or self._lost_small > 0 or self._lost_large > 0 or is_stale

@@ -97,7 +97,7 @@ class SecureLinks:
         self._namespace = namespace
         self._sockets = sockets
         self._table = encrypted_vxlan_filter_table(self._desired_table, namespace)
-        self._allowed: tuple[frozenset[IPAddress], frozenset[IPAddress]] | None = None
+        self._allowed_vxlan_sources: tuple[frozenset[IPAddress], frozenset[IPAddress]] | None = None
         """The peer addresses for plain VXLAN and for VXLAN in ESP; None leaves the existing nftables table as is."""
         tunnel_mtu = config.underlay_mtu - limits.WIREGUARD_OVERHEAD
         self._wireguard = (
@@ -118,7 +118,7 @@ class SecureLinks:
             entropy=secrets.token_bytes,
             now=trio.current_time(),
         )
-        self._trusted: frozenset[IPAddress] = frozenset()
+        self._trusted_addresses: frozenset[IPAddress] = frozenset()
         self._wakeup = trio.Event()
         self._wireguard_reconciler = Reconciler(
             "wireguard",
@@ -200,8 +200,8 @@ class SecureLinks:
 
     async def reconcile(self, trusted: Iterable[IPAddress]) -> None:
         """Allow plain VXLAN only to the `trusted` addresses; wait until the nftables table is updated."""
-        self._trusted = frozenset(trusted)
-        self._apply_effects(self._core.set_trusted_addresses(self._trusted, trio.current_time()))
+        self._trusted_addresses = frozenset(trusted)
+        self._apply_effects(self._core.set_trusted_addresses(self._trusted_addresses, trio.current_time()))
         self._update_table()
         await self._table.apply()
 
@@ -224,7 +224,7 @@ class SecureLinks:
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send probes, renew keys and maintain the kernel's state until cancelled."""
-        if self._allowed is None and self._table.nft_client.table_schema(LINKS) is None:
+        if self._allowed_vxlan_sources is None and self._table.nft_client.table_schema(LINKS) is None:
             self._update_table()
         await self._table.apply()  # fail closed: without the table, the router must not start
         async with trio.open_nursery() as nursery:
@@ -324,16 +324,16 @@ class SecureLinks:
                 self._disable_tunnel(self._core.peers_using(KernelTunnel.IPSEC), KernelTunnel.IPSEC, exc)
 
     def _update_table(self) -> None:
-        allowed = self._trusted, self._core.ipsec_addresses()
-        if allowed != self._allowed:
-            self._allowed = allowed
+        allowed = self._trusted_addresses, self._core.ipsec_addresses()
+        if allowed != self._allowed_vxlan_sources:
+            self._allowed_vxlan_sources = allowed
             self._table.trigger()
 
     def _desired_table(self) -> list[Table] | None:
-        if self._allowed is None:
+        if self._allowed_vxlan_sources is None:
             return None
         return [
-            encryption_filter_table(*self._allowed, port=self._config.datapath.port, probe_port=self._config.probe_port)
+            encryption_filter_table(*self._allowed_vxlan_sources, port=self._config.datapath.port, probe_port=self._config.probe_port)
         ]
 
     async def _reconcile_wireguard(self) -> None:

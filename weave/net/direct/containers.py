@@ -55,7 +55,7 @@ class DirectContainerMaps:
         self._endpoints: Sequence[Endpoint] = ()
         self._endpoints_by_id: dict[int, RemoteEndpoint] = {}
         """By the identity of the endpoint, which is the same object until it is announced again."""
-        self._programmed: dict[int, RemoteEndpoint] = {}
+        self._programmed_endpoints: dict[int, RemoteEndpoint] = {}
         """The remote containers that are in the table."""
 
     def set_endpoints(self, endpoints: Sequence[Endpoint], now: float) -> None:
@@ -71,7 +71,7 @@ class DirectContainerMaps:
 
     def remote_nft_map_elements(self) -> Iterator[tuple[int, str, str]]:
         """Yield the nftables map element, in nft syntax, for each remote container IP that uses a direct link."""
-        return (text for remote in self._programmed.values() for text in remote.nft_map_elements)
+        return (text for remote in self._programmed_endpoints.values() for text in remote.nft_map_elements)
 
     def plan_update(self, usable: Collection[PeerName], local: Mapping[Packed, Mac], now: float) -> NftMapUpdate:
         """Return the nftables map elements to delete and to add, and assume that the caller applies them.
@@ -85,14 +85,14 @@ class DirectContainerMaps:
             and remote.first_seen_at + ELIGIBLE_AFTER_S <= now
             and not _has_local_address(local, remote.addresses)
         }
-        stale = sorted(self._programmed.keys() - eligible.keys())
-        new = sorted(eligible.keys() - self._programmed.keys())
-        removed = [element for key in stale for element in _map_elements(self._programmed[key])]
+        stale = sorted(self._programmed_endpoints.keys() - eligible.keys())
+        new = sorted(eligible.keys() - self._programmed_endpoints.keys())
+        removed = [element for key in stale for element in _map_elements(self._programmed_endpoints[key])]
         added = [element for key in new for element in _map_elements(eligible[key])]
         if local != self.local:
             removed += [local_container_element(ip, mac) for ip, mac in self.local.items() if local.get(ip) != mac]
             added += [local_container_element(ip, mac) for ip, mac in local.items() if self.local.get(ip) != mac]
-        self._programmed = eligible
+        self._programmed_endpoints = eligible
         self.local = dict(local)
         return NftMapUpdate(
             [element._replace(goto=None, value=b"") for element in _sort_by_set_name(removed)], _sort_by_set_name(added)

@@ -54,7 +54,7 @@ class DirectLinks:
         """Called when the set of hosts that get packets directly changes, or the reason why one does not."""
         self._config = config
         self._networks = tuple(networks)
-        self._local = near
+        self._local_macs_by_ip = near
         self._probe_core = DirectProbeCore(config.peer, networks[0], secrets.token_bytes)
         self._timer = Timer(self._probe_core.deadline)
         self._peers: Mapping[PeerName, DirectPeer] = {}
@@ -62,7 +62,7 @@ class DirectLinks:
         self._routes: dict[PeerName, LanRoute | str] = {}
         """The route to each peer, or why there is none."""
         self._resolved_at = 0.0
-        self._accepted: dict[PeerName, tuple[LanRoute, float]] = {}
+        self._accepted_peers: dict[PeerName, tuple[LanRoute, float]] = {}
         """The hosts from which packets are accepted, and until when."""
         self._table = ManagedTable(
             "direct-links",
@@ -192,7 +192,7 @@ class DirectLinks:
                 now >= self._resolved_at + ROUTE_AGE_S or self.host_wide_error is not None
             ):  # a device may have been removed
                 self._resolve_routes(netlink, now)
-            routes = {name: route for name, (route, _) in sorted(self._accepted.items())}
+            routes = {name: route for name, (route, _) in sorted(self._accepted_peers.items())}
             bridge = find_device(netlink, self._config.bridge)
             if bridge is None:
                 raise EnvironmentFailure(f"the bridge {self._config.bridge} is missing; the router will recreate it")
@@ -230,11 +230,11 @@ class DirectLinks:
                 route = untrusted_lan_reason(peer, route.source) or route
             self._routes[name] = route
             if isinstance(route, LanRoute):
-                self._accepted[name] = route, now + ACCEPTED_S
+                self._accepted_peers[name] = route, now + ACCEPTED_S
         self._routes = {name: route for name, route in self._routes.items() if name in self._peers}
-        self._accepted = {
+        self._accepted_peers = {
             name: (route, until)
-            for name, (route, until) in self._accepted.items()
+            for name, (route, until) in self._accepted_peers.items()
             if until > now and route_device_exists(netlink, route)
         }
 
@@ -243,7 +243,7 @@ class DirectLinks:
         if self._planned_peers is None:
             return
         self._set_direct_peers(self._probe_core.usable_peers(trio.current_time()) & self._routed_peers)
-        change = self._containers.plan_update(self._direct_peers, self._local(), trio.current_time())
+        change = self._containers.plan_update(self._direct_peers, self._local_macs_by_ip(), trio.current_time())
         for changes in (
             *(transaction(removed, ()) for removed in batches(change.removed)),
             *(transaction((), added) for added in batches(change.added)),

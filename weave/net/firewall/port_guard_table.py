@@ -33,14 +33,14 @@ class AntiSpoofingTable:
             advice=ADVICE,
             impact="containers can spoof their source addresses",
         )
-        self._enabled = enabled
+        self._is_enabled = enabled
         self._ports: dict[str, GuardedPort] = {}
         self._can_match_nd_target = True
 
     async def start(self, ports: Iterable[GuardedPort]) -> None:
         """Load the anti-spoofing table, with entries for the bridge ports that already exist."""
         self._ports = {port.name: port for port in ports}
-        if self._enabled and not can_match_nd_target(version := await nft.version()):
+        if self._is_enabled and not can_match_nd_target(version := await nft.version()):
             self._can_match_nd_target = False
             log.warning(
                 "nft is too old to block spoofed IPv6 neighbour advertisements; install 1.0.3 or newer",
@@ -50,7 +50,7 @@ class AntiSpoofingTable:
 
     async def wipe(self) -> None:
         """Delete the anti-spoofing table."""
-        self._enabled = False
+        self._is_enabled = False
         await self.table.apply()
 
     def allow_source_ips(self, port: GuardedPort) -> None:
@@ -87,7 +87,7 @@ class AntiSpoofingTable:
         before = self._ports.pop(name, None)
         if port is not None:
             self._ports[name] = port
-        if self._enabled and port != before:
+        if self._is_enabled and port != before:
             old = anti_spoofing_elements(before) if before else []
             new = anti_spoofing_elements(port) if port else []
             self.table.update_elements(
@@ -100,6 +100,6 @@ class AntiSpoofingTable:
     def _desired_tables(self) -> list[Table]:
         return (
             [anti_spoofing_table(self._ports.values(), match_nd_target=self._can_match_nd_target)]
-            if self._enabled
+            if self._is_enabled
             else []
         )

@@ -49,7 +49,7 @@ class WeaveFirewallTables:
             conntrack=self._conntrack if kernel.namespace is None else None,
         )
         self._nat_changed_at = -inf
-        self._described: frozenset[IPNetwork] = frozenset()
+        self._loaded_masqueraded_subnets: frozenset[IPNetwork] = frozenset()
         """The masqueraded subnets of the last load."""
         self.table.on_damaged.subscribe(self._on_table_drift)
         self._config = config
@@ -60,7 +60,7 @@ class WeaveFirewallTables:
         kernel = self.table.nft_client
         self.vteps = self._read_address_set(GUARD, VTEPS)
         self.masqueraded = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
-        self._described = self.masqueraded
+        self._loaded_masqueraded_subnets = self.masqueraded
         nat = kernel.table_schema(NAT)
         self.local = self._read_address_set(NAT, LOCAL) if nat is not None and nat.sets else None
 
@@ -77,7 +77,7 @@ class WeaveFirewallTables:
         """Scan only after a repair or a change of the subnets. Most loads only change peers or local containers."""
         if trio.current_time() >= self._nat_changed_at + RETRY_WINDOW_S:
             return None
-        return StaleEntryFilter(partial(is_stale_masquerade, self._described, former_subnets - self._described))
+        return StaleEntryFilter(partial(is_stale_masquerade, self._loaded_masqueraded_subnets, former_subnets - self._loaded_masqueraded_subnets))
 
     def _read_address_set(self, table: TableName, name: str) -> frozenset[IPAddress]:
         return frozenset(
@@ -87,9 +87,9 @@ class WeaveFirewallTables:
     def _desired_tables(self) -> list[Table]:
         if self._is_wiped:
             return []
-        if self.masqueraded != self._described:
-            self._conntrack.record_removed_rules(self._described - self.masqueraded)
-            self._described = self.masqueraded
+        if self.masqueraded != self._loaded_masqueraded_subnets:
+            self._conntrack.record_removed_rules(self._loaded_masqueraded_subnets - self.masqueraded)
+            self._loaded_masqueraded_subnets = self.masqueraded
             self._nat_changed_at = trio.current_time()
         config = self._config
         guard = vxlan_filter_table(

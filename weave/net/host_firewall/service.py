@@ -58,35 +58,35 @@ class HostFirewall:
         self._config = config
         self._netlink = netlink
         self._namespace = namespace
-        self._repairs = repairs
-        self._exposed: frozenset[IPNetwork] | None = None
+        self._repair_log = repairs
+        self._exposed_subnets: frozenset[IPNetwork] | None = None
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
-        self._written: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
+        self._last_written_rules: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
         """The router's last write to each table."""
         self._failures: dict[str, str] = {}
         """The failures that have been logged, by table."""
         self._firewalld = Firewalld(namespace)
-        self._legacy = iptables_legacy_fingerprints(namespace)
+        self._legacy_fingerprints = iptables_legacy_fingerprints(namespace)
         self._lock = trio.Lock()
 
     async def set_exposed_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Set the container subnets that external hosts may reach through this host."""
-        if subnets != self._exposed:
-            self._exposed = subnets
+        if subnets != self._exposed_subnets:
+            self._exposed_subnets = subnets
             await self.reconcile()
 
     async def reconcile(self) -> None:
         """Read the filter tables of this host, and add the rules that weave's traffic needs."""
-        if self._exposed is None:
+        if self._exposed_subnets is None:
             return
         if not self._config.host_firewall:  # remove the rules of the previous router process, once
-            self._exposed = None
+            self._exposed_subnets = None
             await self._apply_rules(NO_RULES)
             return
-        others = inspection.foreign_container_bridges(self._netlink, self._config) if self._exposed else ()
+        others = inspection.foreign_container_bridges(self._netlink, self._config) if self._exposed_subnets else ()
         await self._apply_rules(
             {
-                NetfilterHook.FORWARD: forwarding_rules(self._config.bridge, self._exposed, others),
+                NetfilterHook.FORWARD: forwarding_rules(self._config.bridge, self._exposed_subnets, others),
                 NetfilterHook.INPUT: input_rules(self._config.bridge, self._config.services),
             }
         )
@@ -104,7 +104,7 @@ class HostFirewall:
 
     def has_iptables_legacy_changed(self) -> bool:
         """Return whether an iptables-legacy table has changed since it was last read."""
-        return iptables_legacy_fingerprints(self._namespace) != self._legacy
+        return iptables_legacy_fingerprints(self._namespace) != self._legacy_fingerprints
 
     @property
     def has_failed(self) -> bool:
@@ -113,9 +113,9 @@ class HostFirewall:
 
     async def _apply_rules(self, rules: Rules) -> None:
         async with self._lock:
-            self._legacy = iptables_legacy_fingerprints(self._namespace)
+            self._legacy_fingerprints = iptables_legacy_fingerprints(self._namespace)
             filters: list[HostFilterBackend] = [
-                IptablesLegacyFilter(version, self._namespace) for version in self._legacy
+                IptablesLegacyFilter(version, self._namespace) for version in self._legacy_fingerprints
             ]
             deciding: set[str] = set()
             with self._catch_and_log_failure("nftables"):
@@ -158,7 +158,7 @@ class HostFirewall:
 
     async def _update_firewalld(self, *, enabled: bool) -> None:
         changed = (
-            await self._firewalld.reconcile(self._config.bridge, self._exposed or (), self._config.services)
+            await self._firewalld.reconcile(self._config.bridge, self._exposed_subnets or (), self._config.services)
             if enabled
             else await self._firewalld.wipe()
         )
@@ -172,21 +172,21 @@ class HostFirewall:
         edits = [
             edit
             for hook in NetfilterHook
-            for edit in plan_edits(actual, hook, desired[hook], self._written.get((str(table), hook)))
+            for edit in plan_edits(actual, hook, desired[hook], self._last_written_rules.get((str(table), hook)))
         ]
         if edits:
             await table.apply_edits(edits)
             log.info("updated weave's rules in the host's firewall", extra=fields(table=table))
-            before = {hook: self._written.get((str(table), hook)) for hook in NetfilterHook}
+            before = {hook: self._last_written_rules.get((str(table), hook)) for hook in NetfilterHook}
             if all(written is None or written.rules == desired[hook] for hook, written in before.items()):
                 chains = ", ".join(sorted(always_traversed_chains(actual))) or "FORWARD"
-                self._repairs.record(
+                self._repair_log.record(
                     "firewall",
                     f"{chains} in {table} dropped packets of containers; the router added rules that accept them",
                     trio.current_time(),
                 )
             actual = await table.read()
-        self._written |= {
+        self._last_written_rules |= {
             (str(table), hook): LastWrittenRules(desired[hook], actual.weave_chains.get(hook.weave_chain))
             for hook in NetfilterHook
         }

@@ -71,13 +71,13 @@ class SleeveCore:
             Key(static.public), self.peers, self.relaying, self.refused, self.send, self.schedule_timer
         )
         self._timers: list[tuple[float, str]] = []
-        self._by_key: dict[Key, Peer] = {}
+        self._peers_by_key: dict[Key, Peer] = {}
         self._initiations: dict[int, Peer] = {}
-        self._static = static
-        self._trials = PathQualityProber(Key(static.public), self.relaying, self.send)
+        self._static_key_pair = static
+        self._path_quality_prober = PathQualityProber(Key(static.public), self.relaying, self.send)
         self._random_bytes = random_bytes
         self._max_payload = max_payload
-        self._limiter = HandshakeLimiter(random_bytes)
+        self._handshake_limiter = HandshakeLimiter(random_bytes)
         self._psks: tuple[bytes, ...] = ()
         self._tag_keys: tuple[bytes, ...] = ()
         self.set_psks(psks)
@@ -87,7 +87,7 @@ class SleeveCore:
     def set_psks(self, psks: Sequence[bytes]) -> None:
         """Set the pre-shared keys; new handshakes use the first key. Existing sessions last until rekeying."""
         self._psks = tuple(psks)
-        self._tag_keys = tuple(tag_key(psk, Key(self._static.public)) for psk in psks)
+        self._tag_keys = tuple(tag_key(psk, Key(self._static_key_pair.public)) for psk in psks)
 
     def set_peers(self, configs: Sequence[PeerConfig], now: float) -> None:
         """Replace the list of peers. An existing peer keeps its sessions unless its key changed."""
@@ -100,7 +100,7 @@ class SleeveCore:
                 self._remove_peer(name)
                 peer = None
             if peer is None:
-                peer = self.peers[name] = self._by_key[config.key] = Peer(config, self._max_payload)
+                peer = self.peers[name] = self._peers_by_key[config.key] = Peer(config, self._max_payload)
                 self.relaying.add(peer)
                 peer.handshake_at = now
             elif peer.config != config:
@@ -182,7 +182,7 @@ class SleeveCore:
             if peer.is_waking and not peer.attempts:
                 self._request_peer_address(peer, now)  # the peer's NAT mapping may have changed
             self._initiate_handshake(peer, now, self.relaying.handshake_addresses(peer))
-        elif addresses := self._trials.probe_and_select_path(peer, now):
+        elif addresses := self._path_quality_prober.probe_and_select_path(peer, now):
             self._initiate_handshake(peer, now, addresses)
         elif peer.relay is not None and not peer.supports_trials and peer.direct_at <= now:
             peer.direct_at = now + limits.DIRECT_RETRY_S
@@ -239,7 +239,7 @@ class SleeveCore:
         cookie = peer.cookie if now < peer.cookie_until else None
         try:
             initiation = handshake.initiate(
-                self._static,
+                self._static_key_pair,
                 peer.config.key,
                 self._psks[0],
                 local_index=self._new_session_index(),
@@ -264,12 +264,12 @@ class SleeveCore:
         number = matching_key_index(self._tag_keys, signed, first)
         if number is None:
             raise SleeveError(DropReason.INITIATION_MAC)
-        match self._limiter.evaluate_initiation(signed + first, first, second, address, now):
+        match self._handshake_limiter.evaluate_initiation(signed + first, first, second, address, now):
             case HandshakeVerdict.REFUSE:
                 raise SleeveError(DropReason.INITIATION_REPLAYED_OR_RATE_LIMITED)
             case HandshakeVerdict.COOKIE:
                 if relay_name_of(address) is None:
-                    reply = self._limiter.cookie_reply(self._tag_keys[number], first, sender, address, now)
+                    reply = self._handshake_limiter.cookie_reply(self._tag_keys[number], first, sender, address, now)
                     self.effects.append(SendDatagram(reply, address))
             case HandshakeVerdict.SERVE:
                 self._accept_initiation(data, self._psks[number], address, now)
@@ -277,8 +277,8 @@ class SleeveCore:
                 assert_never(other)
 
     def _accept_initiation(self, data: bytes, psk: bytes, address: Address, now: float) -> None:
-        opened = handshake.read_initiation(self._static, psk, data, self._random_bytes(32))
-        peer = self._by_key.get(opened.initiator)
+        opened = handshake.read_initiation(self._static_key_pair, psk, data, self._random_bytes(32))
+        peer = self._peers_by_key.get(opened.initiator)
         if peer is None:
             raise SleeveError(DropReason.INITIATION_FROM_UNKNOWN_PEER)
         response, session = handshake.respond_to_initiation(opened, psk, local_index=self._new_session_index(), now=now)
@@ -341,7 +341,7 @@ class SleeveCore:
         """
         if current is None or new.session.is_initiator == current.session.is_initiator:
             return False
-        has_lower_key = self._static.public < new.peer.config.key
+        has_lower_key = self._static_key_pair.public < new.peer.config.key
         return current.session.created_at >= new.session.initiated_at and current.session.is_initiator == has_lower_key
 
     def _expire_sessions(self, peer: Peer, now: float) -> None:
@@ -385,9 +385,9 @@ class SleeveCore:
             self._drop_session(peer.make_session_receive_only(peer.current))  # frames in flight are still accepted
             peer.current = None
             self._forget_initiations(peer)
-            self._trials.forget(peer)
+            self._path_quality_prober.forget(peer)
         if isinstance(message, ProbeReply):
-            self._trials.record_reply(peer, message, now)
+            self._path_quality_prober.record_reply(peer, message, now)
         elif receive_state not in peer.pending:
             echo = ProbeReply(size, message.number, None, is_quality_probe=True, has_idle_flag=is_idle)
             self.send(peer, receive_state.session.encrypt_control(encode_control(echo)), address)
@@ -422,7 +422,7 @@ class SleeveCore:
 
     def _start_hole_punching(self, requester: Peer, key: Key, receive_state: ReceiveState) -> None:
         """Start NAT hole punching between two peers: send each peer the other peer's address."""
-        target = self._by_key.get(key)
+        target = self._peers_by_key.get(key)
         if target is None or target is requester or not target.is_direct or not requester.is_direct:
             return
         assert target.address is not None, "an established peer has an address"
@@ -431,7 +431,7 @@ class SleeveCore:
         self._send_control(target, PeerAddressHint(requester.config.key, requester.address))
 
     def _handle_address_hint(self, key: Key, location: Address, now: float) -> None:
-        peer = self._by_key.get(key)
+        peer = self._peers_by_key.get(key)
         if peer is None or not (peer.is_idle or peer.relay is not None or peer.needs_handshake(now)):
             return
         if location not in peer.address_hints:
@@ -523,11 +523,11 @@ class SleeveCore:
 
     def _remove_peer(self, name: str) -> None:
         peer = self.peers.pop(name)
-        if self._by_key.get(peer.config.key) is peer:
-            del self._by_key[peer.config.key]
+        if self._peers_by_key.get(peer.config.key) is peer:
+            del self._peers_by_key[peer.config.key]
             self.relaying.remove(peer)
         self._forget_initiations(peer)
-        self._trials.forget(peer)
+        self._path_quality_prober.forget(peer)
         self.idle.drop_queue(peer)
         for receive_state in peer.receive_states():
             self._drop_session(receive_state)

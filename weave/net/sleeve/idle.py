@@ -38,10 +38,10 @@ class IdleLinks:
     ) -> None:
         self._own_key = own_key
         self._peers = peers
-        self._relaying = relaying
-        self._refused = refused
+        self._relay_router = relaying
+        self._drop_counts = refused
         self._send = send
-        self._schedule = schedule
+        self._schedule_timer = schedule
         self._queues: dict[Peer, list[bytes]] = {}
         self._queued_bytes = 0
 
@@ -52,7 +52,7 @@ class IdleLinks:
         if self._own_key > peer.config.key or not self._is_link_unused(peer, now):
             return
         assert peer.current is not None, "an unused link is established"
-        if relays := self._relaying.rendezvous_relays():
+        if relays := self._relay_router.rendezvous_relays():
             request = peer.current.session.encrypt_control(
                 encode_control(Probe(0, 0, 0, is_quality_probe=True, has_idle_flag=True))
             )
@@ -62,7 +62,7 @@ class IdleLinks:
         """Handle an idle request or its confirmation from `address`; return whether the link is now idle."""
         peer = receive_state.peer
         relay = relay_name_of(address)
-        if relay is None or relay not in self._relaying.rendezvous_relays():
+        if relay is None or relay not in self._relay_router.rendezvous_relays():
             return False
         if not peer.is_idle and not (receive_state is peer.current and self._is_link_unused(peer, now)):
             return False
@@ -78,7 +78,7 @@ class IdleLinks:
             and peer.probes.rtt_s is not None
             and not peer.probes.consecutive_losses
             and peer.probes.loss <= limits.LOSS_WATCHED
-            and not self._relaying.is_relay(peer)
+            and not self._relay_router.is_relay(peer)
         )
 
     # -- waking ---------------------------------------------------------------------------------------------------
@@ -90,11 +90,11 @@ class IdleLinks:
             peer.is_waking = True
             peer.attempts = 0
             peer.handshake_at = now
-            self._schedule(peer, now)
+            self._schedule_timer(peer, now)
 
     def wake_links_without_relay(self, now: float) -> None:
         """Wake the idle links whose rendezvous relay is lost."""
-        relays = self._relaying.rendezvous_relays()
+        relays = self._relay_router.rendezvous_relays()
         for peer in self._peers.values():
             if peer.idle_relay not in relays:
                 self.wake(peer, now)
@@ -107,7 +107,7 @@ class IdleLinks:
         peer.frames_at = now
         queue = self._queues.setdefault(peer, [])
         if len(queue) >= limits.WAKE_QUEUE_BATCHES or self._queued_bytes + len(batch) > limits.WAKE_QUEUE_BYTES:
-            self._refused[QUEUE_FULL] += 1
+            self._drop_counts[QUEUE_FULL] += 1
         else:
             queue.append(bytes(batch))
             self._queued_bytes += len(batch)
@@ -122,4 +122,4 @@ class IdleLinks:
     def drop_queue(self, peer: Peer) -> None:
         """Drop and count the frame batches that are queued for a peer."""
         if batches := self.dequeue(peer):
-            self._refused[WAKE_FAILED] += len(batches)
+            self._drop_counts[WAKE_FAILED] += len(batches)

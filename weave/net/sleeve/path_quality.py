@@ -63,9 +63,9 @@ class DirectOrRelaySelector:
         "_holddown_s",
         "_holddown_until",
         "_is_leaving_direct",
-        "_needed",
-        "_number",
-        "_pairs",
+        "_required_sample_count",
+        "_last_probe_number",
+        "_rtt_samples",
         "_pending_pairs",
         "_relays_tried",
         "_returned_at",
@@ -79,15 +79,15 @@ class DirectOrRelaySelector:
         """The relay peer, whether in use or only being measured; empty until a relay is chosen."""
         self.is_relayed = False
         """Whether the path through the relay is in use."""
-        self._pairs: deque[tuple[float | None, float | None]] = deque(maxlen=limits.TRIALS_KEPT)
+        self._rtt_samples: deque[tuple[float | None, float | None]] = deque(maxlen=limits.TRIALS_KEPT)
         self._pending_pairs: dict[int, _ProbePair] = {}
-        self._number = 0
+        self._last_probe_number = 0
         self._sent_at = NEVER
         self._relays_tried = 0
         """The number of relays tried so far, for choosing the next one round-robin."""
         self._is_leaving_direct = False
         """Whether traffic is switching to the relay because the direct path is degraded."""
-        self._needed = limits.FOUND_TRIALS
+        self._required_sample_count = limits.FOUND_TRIALS
         self._holddown_s = 0.0
         self._holddown_until = NEVER
         self._returned_at = NEVER
@@ -106,7 +106,7 @@ class DirectOrRelaySelector:
                 was_left_soon = now - self._returned_at < limits.STEADY_S
                 longer_s = 2 * self._holddown_s if was_left_soon else 0.0
                 self._holddown_s = max(limits.HOLDDOWN_S, min(longer_s, limits.HOLDDOWN_MAX_S))
-            self._needed = limits.RETURN_TRIALS if self._is_leaving_direct else limits.FOUND_TRIALS
+            self._required_sample_count = limits.RETURN_TRIALS if self._is_leaving_direct else limits.FOUND_TRIALS
             self._holddown_until = now + (self._holddown_s if self._is_leaving_direct else 0.0)
         self.is_relayed = True
         self.relay = relay
@@ -130,10 +130,10 @@ class DirectOrRelaySelector:
 
     def start_probe_pair(self, now: float) -> int:
         """Start a pair of path-quality probes, one on each path, and return the pair's sequence number."""
-        self._number = self._number + 1 & limits.LARGEST_PAIR
+        self._last_probe_number = self._last_probe_number + 1 & limits.LARGEST_PAIR
         self._sent_at = now
-        self._pending_pairs[self._number] = _ProbePair(now)
-        return self._number
+        self._pending_pairs[self._last_probe_number] = _ProbePair(now)
+        return self._last_probe_number
 
     def record_reply(self, number: int, path: PathKind, now: float) -> None:
         """Record the reply to a path-quality probe; ignore a reply after the timeout."""
@@ -157,7 +157,7 @@ class DirectOrRelaySelector:
     @property
     def lacks_samples(self) -> bool:
         """Return whether the peer is relayed and there are too few probe results to compare the two paths."""
-        return self.is_relayed and len(self._pairs) < limits.TRIALS_ENOUGH
+        return self.is_relayed and len(self._rtt_samples) < limits.TRIALS_ENOUGH
 
     def needs_fast_probes(self, now: float, *, is_suspect: bool) -> bool:
         """Return whether to probe at the fast interval, because a path switch may be imminent."""
@@ -166,7 +166,7 @@ class DirectOrRelaySelector:
                 now >= self._holddown_until or self._count_losses(PathKind.RELAYED) > limits.RETURN_LOST
             )
         return (
-            is_suspect or any(direct is None for direct, _ in self._pairs) or self._is_direct_slower(limits.TRIALS_FEW)
+            is_suspect or any(direct is None for direct, _ in self._rtt_samples) or self._is_direct_slower(limits.TRIALS_FEW)
         )
 
     def next_probe_at(self, interval_s: float) -> float:
@@ -183,9 +183,9 @@ class DirectOrRelaySelector:
 
     def quality_of(self, path: PathKind) -> PathQuality | None:
         """Return the recent measurements of a path; None while there are too few."""
-        if len(self._pairs) < limits.TRIALS_ENOUGH:
+        if len(self._rtt_samples) < limits.TRIALS_ENOUGH:
             return None
-        return PathQuality(self._count_losses(path) / len(self._pairs), self._min_rtt_s(path, limits.TRIALS_KEPT))
+        return PathQuality(self._count_losses(path) / len(self._rtt_samples), self._min_rtt_s(path, limits.TRIALS_KEPT))
 
     # -- the rules ------------------------------------------------------------------------------------------------
 
@@ -194,7 +194,7 @@ class DirectOrRelaySelector:
         if self._is_lossier(PathKind.DIRECT):
             return True
         return (
-            len(self._pairs) == limits.TRIALS_KEPT
+            len(self._rtt_samples) == limits.TRIALS_KEPT
             and self._is_direct_slower(limits.TRIALS_KEPT)
             and self._count_losses_only_on_path(PathKind.RELAYED)
             <= self._count_losses_only_on_path(PathKind.DIRECT) + limits.RETURN_LOST
@@ -211,16 +211,16 @@ class DirectOrRelaySelector:
 
     def _has_direct_recovered(self) -> bool:
         """Return whether the direct path is about as good as the relayed path."""
-        if len(self._pairs) < self._needed:
+        if len(self._rtt_samples) < self._required_sample_count:
             return False
-        latest = list(self._pairs)[-self._needed :]
+        latest = list(self._rtt_samples)[-self._required_sample_count :]
         direct, through = (sum(map(_one_path_loss_filter(path), latest)) for path in PathKind)
-        spare = limits.RETURN_LOST if self._needed == limits.RETURN_TRIALS else 0
-        return direct <= through + spare and self._has_similar_rtt(self._needed)
+        spare = limits.RETURN_LOST if self._required_sample_count == limits.RETURN_TRIALS else 0
+        return direct <= through + spare and self._has_similar_rtt(self._required_sample_count)
 
     def _is_relay_unusable(self) -> bool:
         """Return whether to try another relay."""
-        count = len(self._pairs)
+        count = len(self._rtt_samples)
         through = self._count_losses(PathKind.RELAYED)
         if count >= limits.TRIALS_ENOUGH and 2 * through >= count and through >= self._count_losses(PathKind.DIRECT):
             return True
@@ -228,13 +228,13 @@ class DirectOrRelaySelector:
         return count == limits.TRIALS_KEPT and bool(is_degraded) and through > limits.RETURN_LOST
 
     def _count_lossy_windows(self, path: PathKind) -> int:
-        latest = list(map(_one_path_loss_filter(path), reversed(self._pairs)))
+        latest = list(map(_one_path_loss_filter(path), reversed(self._rtt_samples)))
         return sum(any(latest[at : at + limits.TRIALS_SPAN]) for at in range(0, len(latest), limits.TRIALS_SPAN))
 
     def _is_direct_recovering(self) -> bool:
         """Return whether the direct path is improving, so that more probes could justify a failback."""
-        enough = limits.TRIALS_FEW if self._needed == limits.RETURN_TRIALS else 1
-        few = list(self._pairs)[-enough:]
+        enough = limits.TRIALS_FEW if self._required_sample_count == limits.RETURN_TRIALS else 1
+        few = list(self._rtt_samples)[-enough:]
         return (
             len(few) == enough
             and all(direct is not None for direct, _ in few)
@@ -258,19 +258,19 @@ class DirectOrRelaySelector:
         )
 
     def _count_losses(self, path: PathKind) -> int:
-        return sum(pair[path] is None for pair in self._pairs)
+        return sum(pair[path] is None for pair in self._rtt_samples)
 
     def _count_losses_only_on_path(self, path: PathKind) -> int:
-        return sum(map(_one_path_loss_filter(path), self._pairs))
+        return sum(map(_one_path_loss_filter(path), self._rtt_samples))
 
     def _min_rtt_s(self, path: PathKind, count: int) -> float | None:
         """Return a path's lowest RTT in its last `count` probes; None if all those probes were lost."""
-        return min((rtt for pair in list(self._pairs)[-count:] if (rtt := pair[path]) is not None), default=None)
+        return min((rtt for pair in list(self._rtt_samples)[-count:] if (rtt := pair[path]) is not None), default=None)
 
     def _finish_probe_pair(self, number: int) -> None:
         direct, through = self._pending_pairs.pop(number).rtts
-        self._pairs.append((direct, through))
+        self._rtt_samples.append((direct, through))
 
     def _clear_samples(self) -> None:
-        self._pairs.clear()
+        self._rtt_samples.clear()
         self._pending_pairs.clear()

@@ -62,32 +62,32 @@ class PathMtuSearch:
     wire on the direct and the relayed path, so the same receive buffers fit both.
     """
 
-    __slots__ = ("_candidates", "_first", "_retry_at", "_sizes", "consecutive_losses", "max_payload", "size")
+    __slots__ = ("_candidate_sizes", "_initial_size", "_retry_at", "_sizes", "consecutive_losses", "max_payload", "size")
 
     def __init__(self, max_payload: int, overhead: int = 0) -> None:
         self._sizes = tuple(size - overhead for size in limits.SIZES)
-        self._first = limits.FIRST_SIZE - overhead
+        self._initial_size = limits.FIRST_SIZE - overhead
         self.max_payload = max_payload - overhead
         """The largest size that the local interface can send."""
-        self.size = min(self._first, self.max_payload)
+        self.size = min(self._initial_size, self.max_payload)
         self.consecutive_losses = 0
-        self._candidates: list[int] = []
+        self._candidate_sizes: list[int] = []
         self._retry_at = 0.0
 
     def sizes_to_probe(self, now: float) -> list[int]:
         """Return the datagram sizes to probe now. Each size is probed twice, then retried after `SIZE_RETRY_S`."""
         if now < self._retry_at:
             return []
-        if not self._candidates:
+        if not self._candidate_sizes:
             larger = [size for size in self._sizes if self.size < size <= self.max_payload]
-            self._candidates = larger * 2
+            self._candidate_sizes = larger * 2
             if not larger:
                 self._retry_at = now + limits.SIZE_RETRY_S
                 return []
-        half = len(self._candidates) // 2 or 1
-        tried = self._candidates[:half]
-        self._candidates = self._candidates[half:]
-        self._retry_at = now + (limits.SIZE_REPEAT_S if self._candidates else limits.SIZE_RETRY_S)
+        half = len(self._candidate_sizes) // 2 or 1
+        tried = self._candidate_sizes[:half]
+        self._candidate_sizes = self._candidate_sizes[half:]
+        self._retry_at = now + (limits.SIZE_REPEAT_S if self._candidate_sizes else limits.SIZE_RETRY_S)
         return tried
 
     def deadline(self) -> float:
@@ -112,11 +112,11 @@ class PathMtuSearch:
 
     def fall_back_to_smaller_size(self, now: float) -> bool:
         """Fall back to the next smaller safe datagram size; return False if there is no smaller size."""
-        floor = self._first if self.size > self._first else self._sizes[0]
+        floor = self._initial_size if self.size > self._initial_size else self._sizes[0]
         if floor >= self.size:
             return False
         self.size = floor
         self.consecutive_losses = 0
-        self._candidates = []
+        self._candidate_sizes = []
         self._retry_at = now
         return True

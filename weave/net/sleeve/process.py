@@ -54,9 +54,9 @@ class SleeveProcess:
         self._control_socket = ControlSocket(socket, self._greeting_messages)
         self._sockets = UdpSockets(listen, port)
         self._tap, self._accepts_large_udp = tap.attach(device)
-        self._poll = select.epoll()
+        self._epoll = select.epoll()
         self._core: SleeveCore | None = None
-        self._static = b""
+        self._static_key = b""
         self._sender: Sender | None = None
         self._receivers: dict[int, Receiver] = {}
         """The receiver of each UDP socket, by descriptor."""
@@ -72,7 +72,7 @@ class SleeveProcess:
         """The next time at which the control socket is served even if idle."""
         self._disconnected_at = time.monotonic()
         self._is_running = True
-        self._poll.register(self._control_socket.fileno(), select.EPOLLIN)
+        self._epoll.register(self._control_socket.fileno(), select.EPOLLIN)
 
     def run(self) -> None:
         """Run until the router sends `Quit`, or until no router has been connected for too long."""
@@ -84,9 +84,9 @@ class SleeveProcess:
         """Wait until a timer expires or a file descriptor is readable; return the readable descriptors."""
         now = time.monotonic()
         if self._fast_path is None or now < self._fast_path.paused_until:
-            return self._poll.poll(max(0.0, deadline - now))
+            return self._epoll.poll(max(0.0, deadline - now))
         has_others = self._fast_path.forward(deadline)
-        return [ready for ready in self._poll.poll(0) if not self._is_data_descriptor(ready[0])] if has_others else []
+        return [ready for ready in self._epoll.poll(0) if not self._is_data_descriptor(ready[0])] if has_others else []
 
     def _is_data_descriptor(self, descriptor: int) -> bool:
         return descriptor == self._tap or descriptor in self._receivers
@@ -170,7 +170,7 @@ class SleeveProcess:
         if self._control_socket.fileno() in ready:
             descriptor = self._control_socket.accept()
             if descriptor is not None:
-                self._poll.register(descriptor, select.EPOLLIN)
+                self._epoll.register(descriptor, select.EPOLLIN)
         for descriptor in [known for known in self._control_socket.clients if known in ready]:
             messages = self._control_socket.read(descriptor)
             if messages is None:
@@ -213,13 +213,13 @@ class SleeveProcess:
                 self._macs[mac] = name
 
     def _set_keys(self, static: bytes, psks: tuple[bytes, ...]) -> None:
-        if self._core is not None and static == self._static:
+        if self._core is not None and static == self._static_key:
             self._core.set_psks(psks)
             return
         if self._core is None:  # without keys nothing could read the traffic, so it is not polled before
             for descriptor in (self._tap, *self._udp_descriptors()):
-                self._poll.register(descriptor, select.EPOLLIN)
-        self._static = static
+                self._epoll.register(descriptor, select.EPOLLIN)
+        self._static_key = static
         core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._max_payload)
         sender = self._sender = Sender(core, self._sockets, self._tap)
         sender.macs = self._macs
@@ -237,7 +237,7 @@ class SleeveProcess:
             sender,
             self._receivers,
             tap=self._tap,
-            poll=self._poll.fileno(),
+            poll=self._epoll.fileno(),
             max_payload=self._max_payload,
             supports_udp_gso=self._accepts_large_udp,
         )
@@ -281,7 +281,7 @@ class SleeveProcess:
     def _close(self) -> None:
         if self._fast_path is not None:
             self._fast_path.close()
-        self._poll.close()
+        self._epoll.close()
         self._control_socket.close()
         self._sockets.close()
         os.close(self._tap)

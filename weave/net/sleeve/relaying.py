@@ -32,7 +32,7 @@ class SleeveRelayRouter:
     def __init__(self, own_key: Key, peers: Mapping[str, Peer], refused: Counter[str]) -> None:
         self._own_id = relay_id_of(own_key)
         self._peers = peers
-        self._refused = refused
+        self._drop_counts = refused
         self._by_relay_id: dict[bytes, Peer] = {}
         self._by_address: dict[Address, Peer] = {}
         """The peer that last sent from each address. Entries may be stale: the peer may have moved or been removed."""
@@ -100,14 +100,14 @@ class SleeveRelayRouter:
             or len(data) <= RELAY_BYTES
             or data[RELAY_BYTES] == DatagramType.RELAYED
         ):
-            self._refused["relayed datagrams of strangers"] += count
+            self._drop_counts["relayed datagrams of strangers"] += count
             return None
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
         if to == self._own_id:
             return relay_address(sender.config.name)
         target = self._by_relay_id.get(to)
         if not hops or target is None or not target.is_direct or origin != sender.relay_id:
-            self._refused["relayed datagrams that lead nowhere"] += count
+            self._drop_counts["relayed datagrams that lead nowhere"] += count
             return None
         return target.address
 

@@ -19,9 +19,9 @@ class PathQualityProber:
 
     def __init__(self, own_key: Key, relaying: SleeveRelayRouter, send: Callable[[Peer, bytes, Address], None]) -> None:
         self._own_key = own_key
-        self._relaying = relaying
+        self._relay_router = relaying
         self._send = send
-        self._urgent: set[str] = set()
+        self._peers_needing_fast_probes: set[str] = set()
 
     def probe_and_select_path(self, peer: Peer, now: float) -> Sequence[Address]:
         """Send the path-quality probes that are due for a peer, and decide between the direct and the relayed path.
@@ -48,7 +48,7 @@ class PathQualityProber:
 
     def forget(self, peer: Peer) -> None:
         """Stop sending path-quality probes to this peer at the fast interval."""
-        self._urgent.discard(peer.config.name)
+        self._peers_needing_fast_probes.discard(peer.config.name)
 
     def _should_compare_paths(self, peer: Peer, now: float) -> bool:
         if not peer.supports_trials or not peer.is_established or peer.probes.consecutive_losses >= limits.PROBES_LOST:
@@ -59,10 +59,10 @@ class PathQualityProber:
         if (
             not self._is_path_selection_leader(peer)
             or not peer.has_recent_traffic(now)
-            or self._relaying.is_relay(peer)
+            or self._relay_router.is_relay(peer)
         ):
             return False
-        peer.comparison.choose_relay(self._relaying.candidate_relays(peer), now)
+        peer.comparison.choose_relay(self._relay_router.candidate_relays(peer), now)
         return bool(peer.comparison.relay)
 
     def _interval_s(self, peer: Peer, now: float) -> float:
@@ -71,10 +71,10 @@ class PathQualityProber:
             self._is_path_selection_leader(peer)
             and peer.comparison.needs_fast_probes(now, is_suspect=peer.probes.loss > LOSSY / 2)
         )
-        if urgent and (name in self._urgent or len(self._urgent) < limits.MAX_URGENT):
-            self._urgent.add(name)
+        if urgent and (name in self._peers_needing_fast_probes or len(self._peers_needing_fast_probes) < limits.MAX_URGENT):
+            self._peers_needing_fast_probes.add(name)
             return limits.TRIAL_URGENT_S
-        self._urgent.discard(name)
+        self._peers_needing_fast_probes.discard(name)
         return limits.TRIAL_BUSY_S if peer.has_recent_traffic(now) else limits.TRIAL_IDLE_S
 
     def _send_probe_pair(self, peer: Peer, now: float) -> None:

@@ -75,7 +75,7 @@ class VxlanProbeCore:
         self._vni = vni
         self._entropy = entropy
         self._peers: dict[PeerName, _VxlanPathState] = {}
-        self._due: dict[PeerName, float] = {}
+        self._deadlines: dict[PeerName, float] = {}
         """The deadline of each peer, cached because the earliest deadline is needed after every frame."""
 
     def mark_broken(self, peers: Collection[PeerName]) -> None:
@@ -85,7 +85,7 @@ class VxlanProbeCore:
     def set_paths(self, paths: Mapping[PeerName, VxlanPath], now: float) -> list[SendVxlanProbe]:
         """Set the peers whose VXLAN paths are probed, and discard the probe state of all other peers."""
         for name in self._peers.keys() - paths.keys():
-            del self._peers[name], self._due[name]
+            del self._peers[name], self._deadlines[name]
             self.broken.pop(name, None)
         pace = max(1.0, len(paths) / VXLAN_PEERS_AT_FULL_PACE)
         for name, path in paths.items():
@@ -101,7 +101,7 @@ class VxlanProbeCore:
             peer.monitor.interval_factor = pace
             peer.monitor.record_peak_rtt(path.slow_s)
             peer.monitor.set_suspended(now, suspended=not path.reachable)
-            self._due[name] = peer.deadline()
+            self._deadlines[name] = peer.deadline()
         return self.tick(now)
 
     def handle_frame(self, frame: bytes, now: float) -> list[SendVxlanProbe]:
@@ -132,18 +132,18 @@ class VxlanProbeCore:
 
     def tick(self, now: float) -> list[SendVxlanProbe]:
         """Return the probes that are due."""
-        overdue = sorted(name for name, at in self._due.items() if at <= now)
-        late_s = now - min((self._due[name] for name in overdue), default=now)
+        overdue = sorted(name for name, at in self._deadlines.items() if at <= now)
+        late_s = now - min((self._deadlines[name] for name in overdue), default=now)
         if late_s > STALLED_S:
             for name, peer in self._peers.items():
                 peer.grace_from += late_s  # this router was delayed, not the peer
-                self._due[name] = peer.deadline()
+                self._deadlines[name] = peer.deadline()
         due = [(name, self._peers[name]) for name in overdue]
         return [emit for name, peer in due for emit in self._update_path(name, peer, now)]
 
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
-        return min(self._due.values(), default=inf)
+        return min(self._deadlines.values(), default=inf)
 
     def _update_path(self, name: PeerName, peer: _VxlanPathState, now: float) -> list[SendVxlanProbe]:
         requests = peer.monitor.tick(now)
@@ -157,7 +157,7 @@ class VxlanProbeCore:
                 peer.grace_from = inf
             elif peer.grace_from == inf and name not in self.broken:
                 peer.grace_from = now  # the peer's router may have restarted, and must prove the path again
-        self._due[name] = peer.deadline()
+        self._deadlines[name] = peer.deadline()
         return [
             self._build_probe(
                 name,

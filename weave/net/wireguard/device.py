@@ -50,8 +50,8 @@ class WireGuard:
         self._address = IPv6Interface((inner_address(config.peer), INNER_NETWORK.prefixlen))
         self._mtu = mtu
         self._netlink = netlink
-        self._generic = run_in_netns(namespace, lambda: Netlink(nl.NETLINK_GENERIC))
-        self._family = 0
+        self._generic_netlink = run_in_netns(namespace, lambda: Netlink(nl.NETLINK_GENERIC))
+        self._cached_family_id = 0
 
     @property
     def exists(self) -> bool:
@@ -60,7 +60,7 @@ class WireGuard:
 
     def close(self) -> None:
         """Close the socket. The device keeps working."""
-        self._generic.close()
+        self._generic_netlink.close()
 
     def reconcile(self, desired: DesiredWireGuardDevice) -> WireGuardDeviceChange:
         """Make the device match `desired`; return the changes."""
@@ -71,17 +71,17 @@ class WireGuard:
         change = plan_device(desired, actual, time.time())
         subject = f"configure {NAME}"
         if change.removed_peer_keys:
-            self._generic.run(remove_peers(self._family_id(), NAME, change.removed_peer_keys), subject)
+            self._generic_netlink.run(remove_peers(self._family_id(), NAME, change.removed_peer_keys), subject)
         if change.private_key_and_port is not None:
-            self._generic.run([set_device(self._family_id(), NAME, *change.private_key_and_port)], subject)
+            self._generic_netlink.run([set_device(self._family_id(), NAME, *change.private_key_and_port)], subject)
         if change.peers:
-            self._generic.run(set_peers(self._family_id(), NAME, change.peers), subject)
+            self._generic_netlink.run(set_peers(self._family_id(), NAME, change.peers), subject)
         return change
 
     def read(self) -> WireGuardDevice | None:
         """Return the device's state; None if it does not exist."""
         try:
-            bodies = self._generic.dump(get_device(self._family_id(), NAME), f"read {NAME}")
+            bodies = self._generic_netlink.dump(get_device(self._family_id(), NAME), f"read {NAME}")
         except NetlinkFailure as exc:
             if exc.code in (errno.ENODEV, errno.ENOENT):
                 return None
@@ -124,6 +124,6 @@ class WireGuard:
         return steps
 
     def _family_id(self) -> int:
-        if not self._family:
-            self._family = read_family_id(self._generic.query(get_family(FAMILY), "find WireGuard in this kernel"))
-        return self._family
+        if not self._cached_family_id:
+            self._cached_family_id = read_family_id(self._generic_netlink.query(get_family(FAMILY), "find WireGuard in this kernel"))
+        return self._cached_family_id

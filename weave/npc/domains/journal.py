@@ -41,8 +41,8 @@ class LearnedAddressJournal:
     def __init__(self, path: Path, cache: ResolvedAddresses, boot_id: bytes | None = None) -> None:
         self._journal_path = path
         self._cache = cache
-        self._seed = crc32(BOOT_ID.read_bytes() if boot_id is None else boot_id)
-        self._lines = 0
+        self._checksum_seed = crc32(BOOT_ID.read_bytes() if boot_id is None else boot_id)
+        self._line_count = 0
         self.error = ""
         """The reason why the file is out of date; empty if it is current."""
 
@@ -71,7 +71,7 @@ class LearnedAddressJournal:
         lines = list(map(self._encode, records))
         if not lines or self.error:
             return
-        if not self._lines or self._lines > 2 * len(self._cache) + SPARE_LINES:
+        if not self._line_count or self._line_count > 2 * len(self._cache) + SPARE_LINES:
             self.rewrite()
             return
         try:
@@ -79,7 +79,7 @@ class LearnedAddressJournal:
                 file.writelines(lines)
         except OSError as exc:
             self._record_write_error(exc)
-        self._lines += len(lines)
+        self._line_count += len(lines)
 
     def rewrite(self) -> None:
         """Replace the file with the records of the cache. An empty cache has no file."""
@@ -91,7 +91,7 @@ class LearnedAddressJournal:
         except OSError as exc:
             self._record_write_error(exc)
             return
-        self._lines = len(self._cache)
+        self._line_count = len(self._cache)
         self.error = ""
 
     def _record_write_error(self, exc: OSError) -> None:
@@ -105,11 +105,11 @@ class LearnedAddressJournal:
 
     def _encode(self, record: LearnedAddress) -> str:
         body = json.dumps([record.origin, str(record.address), record.expires_at])
-        return f"{crc32(body.encode(), self._seed):08x} {body}\n"
+        return f"{crc32(body.encode(), self._checksum_seed):08x} {body}\n"
 
     def _decode(self, line: bytes) -> LearnedAddress | None:
         checksum, _, body = line.partition(b" ")
-        if checksum != b"%08x" % crc32(body, self._seed):
+        if checksum != b"%08x" % crc32(body, self._checksum_seed):
             return None
         try:
             origin, address, expires_at = json.loads(body)

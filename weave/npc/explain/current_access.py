@@ -24,7 +24,7 @@ class CurrentPolicyChecker:
 
     def __init__(self, policies: PolicyIndex) -> None:
         self._policies = policies
-        self._known: dict[object, bool] = {}
+        self._verdict_cache: dict[object, bool] = {}
         self._endpoints: dict[tuple[Workload, int], Collection[ConnectionEndpoint]] = {}
 
     def is_allowed(
@@ -98,7 +98,7 @@ class CurrentPolicyChecker:
         self, local: ConnectionEndpoint, direction: Direction, remote: ConnectionEndpoint, protocol: Protocol, port: int
     ) -> bool:
         key = (id(local), direction, remote.address, protocol, port)
-        if key not in self._known:
+        if key not in self._verdict_cache:
             assert local.pod is not None
             # Other pods of the group are not exempt, even if the representative is the peer or runs on the peer.
             if remote.pod is local.pod:
@@ -111,7 +111,7 @@ class CurrentPolicyChecker:
             decision = evaluate_direction(
                 self._policies, PodConnection(*endpoints, protocol, port, NOT_HTTP), direction
             )
-            self._known[key] = (
+            self._verdict_cache[key] = (
                 decision.is_allowed or decision.stage_results[-1].stage is EvaluationStage.ADMIN
             )  # Admin cannot be lifted
-        return self._known[key]
+        return self._verdict_cache[key]

@@ -68,7 +68,7 @@ class WorkloadIndex:
 
     def __init__(self, cluster: ClusterSnapshot) -> None:
         pods = {key: pod for key, pod in cluster.pods.items() if not pod.host_network}
-        self._unusable = {
+        self._unselectable_label_keys = {
             key
             for pod in pods.values()
             for key, value in pod.labels.items()
@@ -95,7 +95,7 @@ class WorkloadIndex:
 
     def _stable_labels(self, pod: Pod) -> Labels:
         """Return the labels that identify a pod for as long as its workload exists."""
-        return {key: value for key, value in pod.labels.items() if key not in self._unusable and _is_stable_label(key)}
+        return {key: value for key, value in pod.labels.items() if key not in self._unselectable_label_keys and _is_stable_label(key)}
 
 
 def _is_stable_label(key: str) -> bool:

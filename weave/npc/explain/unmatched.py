@@ -154,7 +154,7 @@ class _PodLabelIndex:
             name: (row.labels if (row := cluster.namespaces.get(name)) else {}) for name in by_namespace
         }
         self._nodes = [node.labels for node in cluster.nodes.values()]
-        self._known: dict[tuple[Selector, Selector | str], bool] = {}
+        self._match_cache: dict[tuple[Selector, Selector | str], bool] = {}
 
     def any_node_matches(self, nodes: Selector) -> bool:
         """Return whether the selector matches any node."""
@@ -163,13 +163,13 @@ class _PodLabelIndex:
     def any_pod_matches(self, pods: Selector, namespaces: Selector | None, own_namespace: str) -> bool:
         """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
         key = (pods, own_namespace if namespaces is None else namespaces)
-        if key not in self._known:
+        if key not in self._match_cache:
             places = (
                 [own_namespace]
                 if namespaces is None
                 else [name for name, labels in self._namespaces.items() if selector_matches(namespaces, labels)]
             )
-            self._known[key] = any(
+            self._match_cache[key] = any(
                 selector_matches(pods, labels) for name in places for labels in self._labels.get(name, ())
             )
-        return self._known[key]
+        return self._match_cache[key]

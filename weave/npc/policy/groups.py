@@ -293,12 +293,12 @@ class _CidrIndex:
         own = {EVERYWHERE[family], *(block for block in blocks if block.version == family)}
         self.blocks = sorted(own, key=lambda block: (int(block.network_address), block.prefixlen))
         self.family = family
-        self._numbers = [(int(block.netmask), int(block.network_address)) for block in self.blocks]
+        self._masks_and_networks = [(int(block.netmask), int(block.network_address)) for block in self.blocks]
 
     def blocks_containing(self, address: IPAddress) -> tuple[int, ...]:
         """Return the indexes of the blocks that contain an address."""
         number = int(address)
-        return tuple(index for index, (mask, network) in enumerate(self._numbers) if number & mask == network)
+        return tuple(index for index, (mask, network) in enumerate(self._masks_and_networks) if number & mask == network)
 
     def endpoint_groups(self) -> Iterator[EndpointGroup]:
         """Yield an endpoint group for each CIDR block in `blocks`, unless more specific blocks cover it completely."""

@@ -154,14 +154,14 @@ class _ChainWriter:
         self._direction = direction
         self._family = family
         self._rules: list[NftRule] = []
-        self._dynamic: dict[str, tuple[SetType, int, SetContents]] = {}
-        self._constant: dict[str, PolicySet] = {}
+        self._dynamic_sets: dict[str, tuple[SetType, int, SetContents]] = {}
+        self._constant_sets: dict[str, PolicySet] = {}
         self._deny_chains: dict[str, tuple[PolicyChain, DenialReason]] = {}
 
     def build_chain(self, prefix: str) -> CompiledChain:
         chain = PolicyChain(self._family, tuple(dict.fromkeys(self._rules)))
         name = f"{prefix}-{short_hash((self._direction.value, chain))}"
-        return CompiledChain(name, chain, self._dynamic, self._constant, self._deny_chains)
+        return CompiledChain(name, chain, self._dynamic_sets, self._constant_sets, self._deny_chains)
 
     def verdict(self, action: TierAction, policy_names: str) -> RuleAction:
         if action is TierAction.ACCEPT:
@@ -258,7 +258,7 @@ class _ChainWriter:
         """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
         if peer.cidr.version == self._family and (ranges := block_to_ranges(peer)):
             name = f"block{self._family}-{short_hash(ranges)}"
-            self._constant[name] = PolicySet(ADDRESS[self._family], frozenset(ranges), is_interval=True)
+            self._constant_sets[name] = PolicySet(ADDRESS[self._family], frozenset(ranges), is_interval=True)
             yield name
 
     def _other_cluster_sets(self) -> list[str]:
@@ -296,12 +296,12 @@ class _ChainWriter:
             return PortRangeMatch(protocol, ranges[0])
         texts = [format_nft_range(str(first), str(last)) for first, last in ranges]
         name = f"port-{short_hash(texts)}"
-        self._constant[name] = PolicySet(SetType.PORT, frozenset(texts), is_interval=True)
+        self._constant_sets[name] = PolicySet(SetType.PORT, frozenset(texts), is_interval=True)
         return PortSetMatch(protocol, name)
 
     def _declare_dynamic_set(self, prefix: str, kind: SetType, spec: SetContents) -> str:
         name = f"{prefix}{self._family}-{short_hash(_canonical_set_contents(spec))}"
-        self._dynamic[name] = (kind, self._family, spec)
+        self._dynamic_sets[name] = (kind, self._family, spec)
         return name
 
 

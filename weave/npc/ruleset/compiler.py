@@ -138,13 +138,13 @@ class Compiler:
 
     def __init__(self) -> None:
         self._membership = SetMembership()
-        self._structure = _ChainsAndSets()
+        self._chains_and_sets = _ChainsAndSets()
         self._identity = ClusterIdentity()
         self._sets: Mapping[str, PolicySet] = {}
-        self._indexed: tuple[object, ...] = ()
-        self._by_namespace: dict[str, list[NetworkPolicy]] = {}
-        self._tiers: dict[Tier, list[ClusterPolicy]] = {}
-        self._local: dict[NamespacedName, _LocalPod] = {}
+        self._indexed_policies: tuple[object, ...] = ()
+        self._policies_by_namespace: dict[str, list[NetworkPolicy]] = {}
+        self._policies_by_tier: dict[Tier, list[ClusterPolicy]] = {}
+        self._cached_local_pods: dict[NamespacedName, _LocalPod] = {}
         """The local pods of the last compilation, sorted."""
 
     def compile(self, cluster: ClusterSnapshot, local: LocalPods) -> PolicyRuleset:
@@ -152,35 +152,35 @@ class Compiler:
         self._membership.update(cluster, local.node)
         if cluster.cluster_identity != self._identity:  # the compiled chains depend on it
             self._identity = cluster.cluster_identity
-            self._structure = _ChainsAndSets()
+            self._chains_and_sets = _ChainsAndSets()
         self._reindex_policies(cluster)
-        self._local = dict(self._local_pods(cluster, local))
-        governed = [entry for pod in self._local.values() for entry in pod.profiles_by_address]
+        self._cached_local_pods = dict(self._local_pods(cluster, local))
+        governed = [entry for pod in self._cached_local_pods.values() for entry in pod.profiles_by_address]
         profiles = {identity: profile for _, _, identity, profile in governed}
-        if profiles.keys() != self._structure.profiles.keys():
-            self._structure = self._build_chains_and_sets(profiles)
-            self._membership.retain_sets(spec for _, _, spec in self._structure.dynamic_sets.values())
+        if profiles.keys() != self._chains_and_sets.profiles.keys():
+            self._chains_and_sets = self._build_chains_and_sets(profiles)
+            self._membership.retain_sets(spec for _, _, spec in self._chains_and_sets.dynamic_sets.values())
         dispatch: dict[str, dict[str, str]] = {
             dispatch_map_name(direction, family): {} for direction in Direction for family in FAMILIES
         }
         policed: dict[int, set[str]] = {family: set() for family in FAMILIES}
-        resolving: dict[int, set[str]] = {family: set() for _, family, _ in self._structure.domain_rule_profiles}
+        resolving: dict[int, set[str]] = {family: set() for _, family, _ in self._chains_and_sets.domain_rule_profiles}
         for address, name, identity, _ in governed:
             _, family, _ = identity
-            if identity in self._structure.domain_rule_profiles:
+            if identity in self._chains_and_sets.domain_rule_profiles:
                 resolving[family].add(address)
-            dispatch[name][address] = self._structure.chain_names[identity]
+            dispatch[name][address] = self._chains_and_sets.chain_names[identity]
             policed[family].add(address)
         self._sets = self._populate_sets()
         return PolicyRuleset(
             self._sets,
-            self._structure.chains,
+            self._chains_and_sets.chains,
             dispatch,
             {family: frozenset(addresses) for family, addresses in policed.items()},
-            _admitted_ips_by_family(self._local.values(), local.non_pod_addresses),
-            self._structure.denial_reasons,
+            _admitted_ips_by_family(self._cached_local_pods.values(), local.non_pod_addresses),
+            self._chains_and_sets.denial_reasons,
             {family: frozenset(addresses) for family, addresses in resolving.items()},
-            self._structure.domain_sets,
+            self._chains_and_sets.domain_sets,
         )
 
     def _local_pods(self, cluster: ClusterSnapshot, local: LocalPods) -> Iterator[tuple[NamespacedName, _LocalPod]]:
@@ -188,7 +188,7 @@ class Compiler:
         classes: dict[_PodClass, dict[Direction, _SelectingPolicies]] = {}
         for key, addresses in sorted(local.pods.items(), key=lambda entry: (entry[0].namespace, entry[0].name)):
             pod = cluster.pods.get(key)
-            known = self._local.get(key)
+            known = self._cached_local_pods.get(key)
             if known is not None and known.pod is pod and known.addresses == addresses:
                 yield key, known
             elif pod is None or pod.host_network:
@@ -201,8 +201,8 @@ class Compiler:
 
     def _populate_sets(self) -> dict[str, PolicySet]:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
-        filled = dict(self._structure.constant_sets)
-        for name, (kind, family, spec) in self._structure.dynamic_sets.items():
+        filled = dict(self._chains_and_sets.constant_sets)
+        for name, (kind, family, spec) in self._chains_and_sets.dynamic_sets.items():
             elements = self._membership.elements(spec, family)
             known = self._sets.get(name)
             filled[name] = known if known is not None and known.elements is elements else PolicySet(kind, elements)
@@ -211,22 +211,22 @@ class Compiler:
     def _reindex_policies(self, cluster: ClusterSnapshot) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
         state = (cluster.policies, cluster.cluster_policies, cluster.namespaces)
-        if self._indexed and all(old is new for old, new in zip(self._indexed, state, strict=True)):
+        if self._indexed_policies and all(old is new for old, new in zip(self._indexed_policies, state, strict=True)):
             return
-        self._indexed = state
-        self._local = {}
-        self._by_namespace = {}
+        self._indexed_policies = state
+        self._cached_local_pods = {}
+        self._policies_by_namespace = {}
         for key in sorted(cluster.policies, key=lambda key: (key.namespace, key.name)):
-            self._by_namespace.setdefault(key.namespace, []).append(cluster.policies[key])
+            self._policies_by_namespace.setdefault(key.namespace, []).append(cluster.policies[key])
         ordered = sorted(cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
-        self._tiers = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
+        self._policies_by_tier = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
     def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _SelectingPolicies]:
         """Return the policies that select a pod, as one `_SelectingPolicies` for each direction that has policies."""
         home = cluster.namespaces.get(pod.namespace)
         labels = NO_LABELS if home is None else home.labels
         policies = [
-            policy for policy in self._by_namespace.get(pod.namespace, ()) if selector_matches(policy.pods, pod.labels)
+            policy for policy in self._policies_by_namespace.get(pod.namespace, ()) if selector_matches(policy.pods, pod.labels)
         ]
         tiers = {
             tier: [
@@ -234,7 +234,7 @@ class Compiler:
                 for policy in policies
                 if selector_matches(policy.namespaces, labels) and selector_matches(policy.pods, pod.labels)
             ]
-            for tier, policies in self._tiers.items()
+            for tier, policies in self._policies_by_tier.items()
         }
         profiles = {
             Direction.EGRESS: _SelectingPolicies(
@@ -303,7 +303,7 @@ class Compiler:
         self, structure: _ChainsAndSets, policy: NetworkPolicy, direction: Direction, family: int
     ) -> CompiledChain:
         at = (direction, family, id(policy))
-        known = structure.compiled_chains.get(at) or self._structure.compiled_chains.get(at)
+        known = structure.compiled_chains.get(at) or self._chains_and_sets.compiled_chains.get(at)
         compiled = known[1] if known else compile_policy(policy, direction, family, self._identity)
         return _add_chain(structure, at, policy, compiled)
 
@@ -311,7 +311,7 @@ class Compiler:
         self, structure: _ChainsAndSets, policies: Sequence[ClusterPolicy], direction: Direction, family: int
     ) -> str:
         at = (direction, family, *map(id, policies))
-        known = structure.compiled_chains.get(at) or self._structure.compiled_chains.get(at)
+        known = structure.compiled_chains.get(at) or self._chains_and_sets.compiled_chains.get(at)
         compiled = known[1] if known else compile_tier(policies, direction, family, self._identity)
         tier = _add_chain(structure, at, policies, compiled)
         structure.chains[tier.name] = tier.chain

@@ -102,12 +102,12 @@ class SetMembership:
 
     def __init__(self) -> None:
         self._cluster = ClusterSnapshot()
-        self._groups: dict[Counted, _RefCountedSet] = {}
-        self._by_hint: dict[tuple[str | None, Pair | None], dict[_RefCountedSet, None]] = {}
-        self._ports: dict[str, dict[Protocol, _RefCountedSet]] = {}
+        self._address_sets: dict[Counted, _RefCountedSet] = {}
+        self._sets_by_index_key: dict[tuple[str | None, Pair | None], dict[_RefCountedSet, None]] = {}
+        self._named_port_sets: dict[str, dict[Protocol, _RefCountedSet]] = {}
         self._pods: dict[str, dict[Pair | None, dict[NamespacedName, None]]] = {}
         """The pods by namespace and label. The label None lists all pods of the namespace."""
-        self._resolved: dict[tuple[SetContents, int], tuple[list[object], frozenset[str]]] = {}
+        self._element_cache: dict[tuple[SetContents, int], tuple[list[object], frozenset[str]]] = {}
         """For each set of domain names, services or other clusters: its inputs, and the elements built from them."""
         self._backends: dict[ServicePeer, ServiceBackends] = {}
         self._node = ""
@@ -130,8 +130,8 @@ class SetMembership:
                 self._update_pod_in_sets(cluster.pods[key], _namespace_labels(cluster, key.namespace), +1)
         if node != self._node:
             self._node = node
-            self._groups = {
-                spec: group for spec, group in self._groups.items() if not isinstance(spec, NodeAddressesSpec)
+            self._address_sets = {
+                spec: group for spec, group in self._address_sets.items() if not isinstance(spec, NodeAddressesSpec)
             }
         if old.services is not cluster.services or old.endpoint_slices is not cluster.endpoint_slices:
             self._backends = {}
@@ -146,31 +146,31 @@ class SetMembership:
             return self._service_elements(spec, family)
         if isinstance(spec, ClusterPeer):
             return self._remote_cluster_elements(spec, family)
-        group = self._groups.get(spec)
+        group = self._address_sets.get(spec)
         if group is None:
             group = self._create_set(spec)
         return group.elements(family)
 
     def _domain_elements(self, spec: DomainAddressesSpec, family: int) -> frozenset[str]:
         parts = [self._cluster.domains.get(name, frozenset()) for name in spec.names]
-        known = self._resolved.get((spec, family))
+        known = self._element_cache.get((spec, family))
         if known is None or not all(map(is_, known[0], parts)):
             elements = frozenset(
                 format_address(address) for part in parts for address in part if address.version == family
             )
-            known = self._resolved[spec, family] = (list(parts), elements)
+            known = self._element_cache[spec, family] = (list(parts), elements)
         return known[1]
 
     def _remote_cluster_elements(self, spec: ClusterPeer, family: int) -> frozenset[str]:
         endpoints = self._cluster.joined_endpoints
-        known = self._resolved.get((spec, family))
+        known = self._element_cache.get((spec, family))
         if known is None or known[0][0] is not endpoints:
             elements = frozenset(
                 format_address(address)
                 for address in joined_cluster_addresses(spec, self._cluster)
                 if address.version == family
             )
-            known = self._resolved[spec, family] = ([endpoints], elements)
+            known = self._element_cache[spec, family] = ([endpoints], elements)
         return known[1]
 
     def _service_elements(self, spec: ServicePeer, family: int) -> frozenset[str]:
@@ -181,12 +181,12 @@ class SetMembership:
             self.elements(PodAddressesSpec(namespace, None, selector), family)
             for namespace, selector in backends.pod_selectors
         ]
-        known = self._resolved.get((spec, family))
+        known = self._element_cache.get((spec, family))
         if known is None or not all(map(is_, known[0], [backends, *pods])):
             elements = frozenset(
                 format_address(address) for address in backends.addresses if address.version == family
             ).union(*pods)
-            known = self._resolved[spec, family] = ([backends, *pods], elements)
+            known = self._element_cache[spec, family] = ([backends, *pods], elements)
         return known[1]
 
     def retain_sets(self, used: Iterable[SetContents]) -> None:
@@ -198,28 +198,28 @@ class SetMembership:
             for backends in self._backends.values()
             for namespace, selector in backends.pod_selectors
         )
-        self._resolved = {key: cached for key, cached in self._resolved.items() if key[0] in kept}
-        for spec in [spec for spec in self._groups if spec not in kept]:
-            group = self._groups.pop(spec)
+        self._element_cache = {key: cached for key, cached in self._element_cache.items() if key[0] in kept}
+        for spec in [spec for spec in self._address_sets if spec not in kept]:
+            group = self._address_sets.pop(spec)
             if isinstance(spec, PodAddressesSpec):
                 for hint in _selector_index_keys(spec.pods):
-                    _remove_from_index(self._by_hint, (spec.namespace, hint), group)
+                    _remove_from_index(self._sets_by_index_key, (spec.namespace, hint), group)
             elif isinstance(spec, NamedPortAddressesSpec):
-                _remove_from_index(self._ports, spec.name, spec.protocol)
+                _remove_from_index(self._named_port_sets, spec.name, spec.protocol)
 
     def _create_set(self, spec: Counted) -> _RefCountedSet:
-        group = self._groups[spec] = _RefCountedSet(spec)
+        group = self._address_sets[spec] = _RefCountedSet(spec)
         if isinstance(spec, NodeAddressesSpec):
             for node in self._cluster.nodes.values():
                 _update_node_refcounts(group, node, self._node, +1)
             return group
         if isinstance(spec, NamedPortAddressesSpec):
-            self._ports.setdefault(spec.name, {})[spec.protocol] = group
+            self._named_port_sets.setdefault(spec.name, {})[spec.protocol] = group
             for pod in self._cluster.pods.values():
                 _update_named_port_refcounts(group, spec, pod, +1)
             return group
         for hint in _selector_index_keys(spec.pods):
-            self._by_hint.setdefault((spec.namespace, hint), {})[group] = None
+            self._sets_by_index_key.setdefault((spec.namespace, hint), {})[group] = None
         for key in self._candidate_pods(spec):
             _update_pod_refcounts(
                 group, spec, self._cluster.pods[key], _namespace_labels(self._cluster, key.namespace), +1
@@ -239,12 +239,12 @@ class SetMembership:
         groups: dict[_RefCountedSet, None] = {}
         for home in (pod.namespace, None):
             for pair in (None, *pod.labels.items()):
-                groups.update(self._by_hint.get((home, pair), {}))
+                groups.update(self._sets_by_index_key.get((home, pair), {}))
         for group in groups:
             assert isinstance(group.spec, PodAddressesSpec)
             _update_pod_refcounts(group, group.spec, pod, namespace, delta)
         for name in {port.name for port in pod.ports}:
-            for group in self._ports.get(name, {}).values():
+            for group in self._named_port_sets.get(name, {}).values():
                 assert isinstance(group.spec, NamedPortAddressesSpec)
                 _update_named_port_refcounts(group, group.spec, pod, delta)
 
@@ -260,7 +260,7 @@ class SetMembership:
             del self._pods[pod.namespace]
 
     def _update_nodes(self, old: Mapping[str, Node], new: Mapping[str, Node]) -> None:
-        for group in self._groups.values():
+        for group in self._address_sets.values():
             if not isinstance(group.spec, NodeAddressesSpec):
                 continue
             for name in _changed_keys(old, new):

@@ -113,15 +113,15 @@ class _StrictYamlLoader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type:
 
     def __init__(self, stream: str) -> None:
         super().__init__(stream)
-        self._flat: dict[int, yaml.MappingNode] = {}
+        self._flattened_mappings: dict[int, yaml.MappingNode] = {}
         """The mappings that are resolved or being resolved. They are kept alive so that their ids stay unique."""
-        self._merged = 0
+        self._merged_key_count = 0
 
     def flatten_mapping(self, node: yaml.MappingNode) -> None:
         """Resolve YAML merge keys. Explicit keys override merged keys, and earlier merges override later merges."""
-        if id(node) in self._flat:
+        if id(node) in self._flattened_mappings:
             return
-        self._flat[id(node)] = node
+        self._flattened_mappings[id(node)] = node
         own = [(key, value) for key, value in node.value if key.tag != _MERGE]
         _require_unique_keys(own)
         known = {(key.tag, key.value) for key, _ in own if isinstance(key, yaml.ScalarNode)}
@@ -140,8 +140,8 @@ class _StrictYamlLoader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type:
             if not isinstance(source, yaml.MappingNode):
                 raise ManifestError(f"line {value.start_mark.line + 1}: a merge key (<<) should refer to a mapping")
             self.flatten_mapping(source)
-            self._merged += len(source.value)
-            if self._merged > MAX_PARTS:
+            self._merged_key_count += len(source.value)
+            if self._merged_key_count > MAX_PARTS:
                 raise ManifestError(f"the merge keys (<<) expand to more than {MAX_PARTS} parts, which is the limit")
             yield source
 

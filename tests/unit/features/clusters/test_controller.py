@@ -409,8 +409,8 @@ async def test_a_renamed_cluster_keeps_its_id_when_it_joins_a_rebuilt_relay() ->
     former = decode_cluster(EAST.replace("east", "office"))
     rebuilt, e1 = Host("r2", "hub"), Host("e1", EAST)
     async with started(e1, rebuilt):
-        await e1.clusters._registry.put(former, ClusterRegistration(is_joined=True))
-        await e1.clusters._registry.put(
+        await e1.clusters._cluster_registry.put(former, ClusterRegistration(is_joined=True))
+        await e1.clusters._cluster_registry.put(
             decode_cluster(EAST), ClusterRegistration(True, derive_cluster_id(former), generation=1)
         )
         rebuilt.mesh.invitations.add_token(TOKEN, trio.current_time())

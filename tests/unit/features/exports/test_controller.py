@@ -136,7 +136,7 @@ async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monke
         assert not west.record_store.is_syncing.first_result()
         async with running(Router("e1", EAST, west)):
             await until(west.record_store.is_syncing.first_result)
-            west.exports._synced._event.set()
+            west.exports._initial_sync._event.set()
             assert not west.record_store.is_syncing.first_result()
 
 
@@ -147,7 +147,7 @@ async def test_the_names_of_a_cluster_outlive_a_short_outage(monkeypatch):
         east.run_container("db", str(BACKEND))
         await until(lambda: west.resolve("db.east.weave.local"))
         east.scope.cancel()
-        await until(lambda: east.me in west.exports._hosts.recently_reachable)
+        await until(lambda: east.me in west.exports._cluster_set.recently_reachable)
         assert west.resolve("db.east.weave.local") == {str(BACKEND)}
         monkeypatch.setattr("weave.controllers.names.name_servers.RESTART_S", 0.0)
         west.exports.hosts_changed()

@@ -352,13 +352,13 @@ async def test_only_the_previous_password_expires_and_only_when_all_known_hosts_
                     and a.known() == "ab"
                 )
             )
-            await a.revocations._previous.reconciler.reconcile_now()
+            await a.revocations._previous_passwords.reconciler.reconcile_now()
         assert PREVIOUS in a.revocations.passwords
         async with running(b := Host("b")):
             a.offline = {b.name: "b"}
             a.mesh.evict(lambda _peer, _identity: False, "replaced")
             b.dial(a)
-            await until(lambda: a.revocations._stored_expired)
+            await until(lambda: a.revocations._stored_expired_psks)
     async with running(a := Host("a", previous=a, accepts=(PREVIOUS, "next"))):
         assert (a.revocations.passwords, a.tunnel_psks) == ((OLD, "next"), (stretch(OLD), stretch("next")))
 

@@ -84,12 +84,12 @@ class DockerIpamDriver:
         self._address_manager = address_manager
         self._registry = networks.registry
         self._subnets = networks.subnets
-        self._previous = networks.previous_addresses
+        self._previous_addresses = networks.previous_addresses
         self._daemon = daemon
         self._awaiting_join: dict[str, float] = {}
         self._with_static_ip: frozenset[str] = frozenset()
         """The names of the containers that have a static IP."""
-        self._expected = ""
+        self._starting_container_name = ""
         """The name of the container that the router itself is starting."""
         self._new_pools: set[str] = set()
         """The pools of networks that Docker is creating."""
@@ -98,7 +98,7 @@ class DockerIpamDriver:
 
     def set_starting_container(self, name: str) -> None:
         """Attribute Docker's address requests to the container `name`, until this is called with an empty name."""
-        self._expected = name
+        self._starting_container_name = name
 
     # -- pools --------------------------------------------------------------------------------------------------------
 
@@ -175,14 +175,14 @@ class DockerIpamDriver:
         """Allocate a container's previous address again, unless that address is in use."""
         if previous_address is None:
             return None
-        return await self._previous.claim_address(_new_provisional_owner(), previous_address, subnet)
+        return await self._previous_addresses.claim_address(_new_provisional_owner(), previous_address, subnet)
 
     async def _identify_starting_container(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
         """Identify the container for which Docker requests an address."""
         used = {*self._in_use(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
             name: address
-            for name, addresses in self._previous.reserved.items()
+            for name, addresses in self._previous_addresses.reserved.items()
             for address in reversed(addresses)
             if self._subnets.find_subnet(address) == subnet and address not in used
         }
@@ -191,17 +191,17 @@ class DockerIpamDriver:
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving():
                 raise LocalError(DEFERRED)
-            uses_host_prefix = is_common and any(len(addresses) > 1 for addresses in self._previous.reserved.values())
+            uses_host_prefix = is_common and any(len(addresses) > 1 for addresses in self._previous_addresses.reserved.values())
             return StartingContainerIpConfig(
-                next(iter(last.values())) if len(last) == 1 else last.get(self._expected), uses_host_prefix
+                next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name), uses_host_prefix
             )
         await self.sync_containers(containers)
         stopped = {container.name for container in containers if not container.is_running}
-        preferred = self._previous.find_preferred(subnet, stopped)
+        preferred = self._previous_addresses.find_preferred(subnet, stopped)
         last = {name: address for name, address in preferred.items() if address not in used} | last
         several = {container.name for container in containers if len(container.networks) > 1 and is_common} & stopped
         candidates = last.keys() & stopped | several
-        starting = candidates & {self._expected} or (
+        starting = candidates & {self._starting_container_name} or (
             await self._daemon.find_starting_containers(candidates) if candidates else set()
         )
         name = next(iter(starting)) if len(starting) == 1 else ""
@@ -255,7 +255,7 @@ class DockerIpamDriver:
         prefixes = {self._subnets.find_subnet(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_interface(f"{address}/{prefixes[self._subnets.find_subnet(address)]}")
-            for address in self._previous.reserved.get(name, ())
+            for address in self._previous_addresses.reserved.get(name, ())
             if name not in self._with_static_ip
             and self._subnets.find_subnet(address) in prefixes
             and address not in used
@@ -263,7 +263,7 @@ class DockerIpamDriver:
 
     async def store_addresses(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
-        known = self._previous.reserved.get(name, ())
+        known = self._previous_addresses.reserved.get(name, ())
         requested: list[IPAddress] = []
         for addresses in interfaces:
             for subnet in {self._subnets.find_subnet(address.ip) for address in addresses}:
@@ -276,7 +276,7 @@ class DockerIpamDriver:
                     key=lambda address: (address not in known, address.version, address),
                 )
                 requested += candidates[:1]
-        await self._previous.reserve_addresses(name, tuple(requested))
+        await self._previous_addresses.reserve_addresses(name, tuple(requested))
 
     def restore_prefix_length(self, interface: IPInterface) -> IPInterface:
         """Return an address with its network's prefix length, even if Docker was given a /32 or /128."""
@@ -295,8 +295,8 @@ class DockerIpamDriver:
     async def sync_containers(self, containers: Collection[ListedContainer]) -> None:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
-        for name in sorted(self._previous.reserved.keys() - names):
-            await self._previous.release_addresses(name)
+        for name in sorted(self._previous_addresses.reserved.keys() - names):
+            await self._previous_addresses.release_addresses(name)
         self._with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(

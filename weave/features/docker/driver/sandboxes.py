@@ -83,7 +83,7 @@ class SandboxTracker:
         self._datapath = datapath
         self._names = names
         self._addresses = addresses
-        self._known: dict[str, Sandbox] = {}
+        self._sandboxes_by_path: dict[str, Sandbox] = {}
         """The sandboxes, by their path in Docker."""
 
     def find_or_register(self, path: str, joining: ConnectingContainer | None) -> Sandbox:
@@ -92,7 +92,7 @@ class SandboxTracker:
         If Docker has not identified the container (`joining` is None), a new sandbox gets a provisional container id.
         """
         netns = Path(f"/proc/{self._daemon.engine.pid}/root{path}")
-        return self._known.setdefault(
+        return self._sandboxes_by_path.setdefault(
             path,
             Sandbox(
                 netns,
@@ -124,9 +124,9 @@ class SandboxTracker:
 
     def remove_endpoint(self, endpoint: str) -> None:
         """Remove an endpoint from its sandbox, and drop every sandbox that has no endpoints left."""
-        for sandbox in self._known.values():
+        for sandbox in self._sandboxes_by_path.values():
             sandbox.attach_specs.pop(endpoint, None)
-        self._known = {path: sandbox for path, sandbox in self._known.items() if sandbox.attach_specs}
+        self._sandboxes_by_path = {path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs}
 
     async def complete_attachment(self, sandbox: Sandbox, endpoint: str) -> None:
         """Wait until Docker has moved an interface into its container, then register the container's names and IPs."""

@@ -83,10 +83,10 @@ class SleeveClient:
         self._peers: tuple[PeerConfig, ...] = ()
         self._macs: dict[bytes, str] = {}
         self._has_peers = trio.Event()
-        self._supervision = trio.CancelScope()
+        self._supervisor_scope = trio.CancelScope()
         self._outbox: list[Message] = []
         self._has_messages = trio.Event()
-        self._connected = False
+        self._is_connected = False
         self._process: trio.Process | None = None
         """The sleeve process that this client started. A second one is never started while it runs."""
         self._is_starting = False
@@ -136,7 +136,7 @@ class SleeveClient:
         task_status.started()
         while True:
             await self._has_peers.wait()
-            with trio.CancelScope() as self._supervision:
+            with trio.CancelScope() as self._supervisor_scope:
                 await self._supervise()
 
     async def stop(self) -> bool:
@@ -145,7 +145,7 @@ class SleeveClient:
             return False
         if self._has_peers.is_set():
             self._has_peers = trio.Event()
-            self._supervision.cancel()
+            self._supervisor_scope.cancel()
         self._on_disconnect()
         self.failure = None
         self._is_starting = False
@@ -178,7 +178,7 @@ class SleeveClient:
                 *macs_messages(self._macs, is_full_sync=True),
                 *build_peer_list_messages(self._peers),
             ]
-            self._connected = True
+            self._is_connected = True
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write_messages, stream)
                 failure = await self._read_messages(stream, reader)
@@ -321,13 +321,13 @@ class SleeveClient:
             self.on_change()
 
     def _on_disconnect(self) -> None:
-        self._connected = False
+        self._is_connected = False
         if self.statuses:
             self.statuses = {}
             self.on_change()
 
     def _send(self, messages: Sequence[Message]) -> None:
-        if self._connected:
+        if self._is_connected:
             self._outbox += messages
             self._has_messages.set()
 

@@ -45,10 +45,10 @@ class SocketAddress:
 class GsoSender:
     """Sends the fragments of an encrypted frame batch, with as few system calls as possible."""
 
-    __slots__ = ("_address", "_control", "_message", "_vectors")
+    __slots__ = ("_address", "_control", "_message", "_iovecs_per_fragment")
 
     def __init__(self, vectors: int) -> None:
-        self._vectors = vectors
+        self._iovecs_per_fragment = vectors
         """Number of iovec entries for each fragment."""
         self._control = bytearray(CONTROL_BYTES)
         self._message = Msghdr()
@@ -67,7 +67,7 @@ class GsoSender:
             return self._send(descriptor, iovec_pointer, count)
         max_payload = min(limits.MAX_SEGMENTS, limits.MAX_DATAGRAM // size)
         for first in range(0, count, max_payload):
-            pointer = iovec_pointer + first * self._vectors * IOVEC_BYTES
+            pointer = iovec_pointer + first * self._iovecs_per_fragment * IOVEC_BYTES
             if error := self._send(descriptor, pointer, min(max_payload, count - first)):
                 return error
         return 0
@@ -75,7 +75,7 @@ class GsoSender:
     def _send(self, descriptor: int, iovec_pointer: int, count: int) -> int:
         message = self._message
         message.iov = iovec_pointer
-        message.iovlen = self._vectors * count
+        message.iovlen = self._iovecs_per_fragment * count
         message.controllen = CONTROL_BYTES if count > 1 else 0
         return ctypes.get_errno() if _sendmsg(descriptor, self._address, MSG_DONTWAIT) < 0 else 0
 
@@ -160,7 +160,7 @@ class FragmentBuffer:
 class BatchSendBuffer(FragmentBuffer):
     """The buffer for one frame batch to send."""
 
-    __slots__ = ("_counters", "_filled", "_first_words", "_receivers", "key", "length", "total")
+    __slots__ = ("_counters", "_written_header_values", "_first_words", "_receivers", "key", "length", "total")
 
     def __init__(self, size: int) -> None:
         super().__init__(size, limits.MAX_BATCH)
@@ -168,7 +168,7 @@ class BatchSendBuffer(FragmentBuffer):
         self._first_words = words[0::4]
         self._receivers = words[1::4]
         self._counters = self.headers.cast("Q")[1::2]
-        self._filled = 0, 0
+        self._written_header_values = 0, 0
         """The fragment count and the receiver index currently written in the headers."""
         self.key: tuple[int, int] | None = None
         """The receiver and counter of the stored frame batch."""
@@ -178,8 +178,8 @@ class BatchSendBuffer(FragmentBuffer):
     def write_headers(self, receiver: int, counter: int, length: int, total: int) -> None:
         """Write the headers for an encrypted frame batch of `length` bytes."""
         self.build_iovec(total)
-        if self._filled != (total, receiver):
-            self._filled = total, receiver
+        if self._written_header_values != (total, receiver):
+            self._written_header_values = total, receiver
             self._first_words[:total] = _fragment_header_prefixes(total)
             self._receivers[:total] = array("I", (receiver,)) * total
         self._counters[:total] = array("Q", (counter,)) * total

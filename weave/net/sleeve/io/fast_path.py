@@ -144,8 +144,8 @@ class FastPath:
         self._routes: dict[tuple[bytes, Address], Address] = {}
         """The next hop of each cached route, by relay header (with the inner datagram type) and source address."""
         self._routes_until = 0.0
-        self._deferred = _SlowPathEvent.from_address(path)
-        self._activity = _PeerTrafficCounters()
+        self._slow_path_event = _SlowPathEvent.from_address(path)
+        self._traffic_counters = _PeerTrafficCounters()
         sender.find_in_fast_path = self._find_sent_datagrams
         for descriptor in receivers:
             library.add_socket(path, descriptor)
@@ -182,7 +182,7 @@ class FastPath:
 
     def _run_slow_path(self, event: int, now: float) -> None:
         """Collect the fast path's traffic counters, then run the slow path for the events that the C code deferred."""
-        active = self._deferred.active
+        active = self._slow_path_event.active
         if active:
             for peer, peer_slot in self._peer_slots.items():
                 if active >> peer_slot.pointer & 1:
@@ -197,13 +197,13 @@ class FastPath:
             case _SlowPathReason.DATAGRAMS:
                 self._split_deferred_gro_batch(now)
             case _SlowPathReason.FRAMES:
-                self._receivers[self._deferred.descriptor].deliver(memoryview(self._deferred_payload()))
+                self._receivers[self._slow_path_event.descriptor].deliver(memoryview(self._deferred_payload()))
 
     def _deferred_payload(self) -> bytes:
-        return ctypes.string_at(self._deferred.data, self._deferred.length)
+        return ctypes.string_at(self._slow_path_event.data, self._slow_path_event.length)
 
     def _deferred_sockaddr(self) -> bytes:
-        return bytes(self._deferred.name)[: self._sockets.sockaddr_length(self._deferred.descriptor)]
+        return bytes(self._slow_path_event.name)[: self._sockets.sockaddr_length(self._slow_path_event.descriptor)]
 
     def _send_deferred_frame(self, frame: bytes, now: float) -> None:
         self._sender.process_queued(now, frame)
@@ -214,8 +214,8 @@ class FastPath:
 
     def _decrypt_deferred(self, now: float) -> None:
         """Decrypt a frame batch that the C code deferred; if authentication fails, process each fragment singly."""
-        receiver = self._receivers[self._deferred.descriptor]
-        header = ctypes.string_at(self._deferred.header, HEADER_BYTES)
+        receiver = self._receivers[self._slow_path_event.descriptor]
+        header = ctypes.string_at(self._slow_path_event.header, HEADER_BYTES)
         receive_state = self._core.receive_states.get(HEADER.unpack(header)[3])
         if receive_state is None:
             receiver.counters["units of no session"] += 1
@@ -228,10 +228,10 @@ class FastPath:
             self._peer_slot_for(receive_state.peer)
 
     def _split_deferred_gro_batch(self, now: float) -> None:
-        receiver = self._receivers[self._deferred.descriptor]
+        receiver = self._receivers[self._slow_path_event.descriptor]
         data = self._deferred_payload()
         sender = self._deferred_sockaddr()
-        receiver.split_gro_batch(data, self._deferred.size, sender, now)
+        receiver.split_gro_batch(data, self._slow_path_event.size, sender, now)
         # Unknown sources and probes do not set `relayed_at`.
         if receiver.relayed_at == now and not self._cache_relay_route(data[: RELAY_BYTES + 1], sender, now):
             self.paused_until = now + _RELAYED_BYPASS_S
@@ -351,7 +351,7 @@ class FastPath:
         self._library.close_slot(self._native_state, self._peer_slots.pop(peer).pointer)
 
     def _collect_peer_counters(self, peer: Peer, peer_slot: _PeerSlot, now: float) -> None:
-        activity = self._activity
+        activity = self._traffic_counters
         self._library.collect_activity(self._native_state, peer_slot.pointer, ctypes.byref(activity))
         peer.sent += activity.sent
         peer.received += activity.received

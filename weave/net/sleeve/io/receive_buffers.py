@@ -44,11 +44,11 @@ class ReceiveBuffers(FragmentBuffer):
     """Receive buffers with room for all fragments of one maximum-size frame batch."""
 
     __slots__ = (
-        "_array",
-        "_array_pointer",
+        "_mmsghdr_words",
+        "_mmsghdr_pointer",
         "_control_lengths",
-        "_controls",
-        "_dirty",
+        "_control_messages",
+        "_used_header_count",
         "_gro_message",
         "_gro_pointer",
         "_gro_words",
@@ -73,7 +73,7 @@ class ReceiveBuffers(FragmentBuffer):
         self._iovecs, self._iovecs_pointer = allocate_pinned_buffer(8 * _TRIPLE_WORDS * limits.MAX_FRAGMENTS)
         self._overflow, self._overflow_pointer = allocate_pinned_buffer(limits.SPILLS * limits.MAX_DATAGRAM)
         controls, controls_at = allocate_pinned_buffer(CONTROL_BYTES * limits.MAX_FRAGMENTS)
-        self._controls = controls.cast("I")
+        self._control_messages = controls.cast("I")
         self._names, names_at = allocate_pinned_buffer(NAME_BYTES * limits.MAX_FRAGMENTS)
         messages = (Mmsghdr * limits.MAX_FRAGMENTS)()
         for index in range(limits.MAX_FRAGMENTS):
@@ -86,12 +86,12 @@ class ReceiveBuffers(FragmentBuffer):
                 CONTROL_BYTES,
                 0,
             )
-        self._array = memoryview(messages).cast("B").cast("I")
-        self._array_pointer = ctypes.addressof(messages)
-        self._initial_headers = memoryview(self._array.tobytes()).cast("I")
-        self._lengths = self._array[LENGTH_WORD :: MMSGHDR_BYTES // 4]
-        self._control_lengths = self._array[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
-        self._dirty = 0
+        self._mmsghdr_words = memoryview(messages).cast("B").cast("I")
+        self._mmsghdr_pointer = ctypes.addressof(messages)
+        self._initial_headers = memoryview(self._mmsghdr_words.tobytes()).cast("I")
+        self._lengths = self._mmsghdr_words[LENGTH_WORD :: MMSGHDR_BYTES // 4]
+        self._control_lengths = self._mmsghdr_words[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
+        self._used_header_count = 0
         """Number of message headers that the kernel has written since they were last reset."""
         self._gro_message = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
         self._gro_pointer = ctypes.addressof(self._gro_message)
@@ -135,8 +135,8 @@ class ReceiveBuffers(FragmentBuffer):
         length = _recvmsg(descriptor, self._gro_pointer, MSG_DONTWAIT)
         if length < 0:
             return -1, 0
-        has_size = words[5] >= _MIN_CONTROL_BYTES and self._controls[3] == UDP_GRO
-        return length, self._controls[4] if has_size else length
+        has_size = words[5] >= _MIN_CONTROL_BYTES and self._control_messages[3] == UDP_GRO
+        return length, self._control_messages[4] if has_size else length
 
     def contiguous_data(self, first: int, length: int) -> bytes:
         """Return the data of the last `receive_gro` as one contiguous buffer."""
@@ -157,14 +157,14 @@ class ReceiveBuffers(FragmentBuffer):
     def receive_many(self, descriptor: int, first: int) -> int:
         """Receive up to `max_datagrams` datagrams into the buffer slots, starting at slot `first`; return the count."""
         room = min(self.max_payload - first, self.max_datagrams)
-        dirty = self._dirty * MMSGHDR_BYTES // 4
+        dirty = self._used_header_count * MMSGHDR_BYTES // 4
         slot = first * MMSGHDR_BYTES
-        self._array[:dirty] = self._initial_headers[:dirty]
-        came = recvmmsg(descriptor, self._array_pointer + slot, room, MSG_DONTWAIT, None)
+        self._mmsghdr_words[:dirty] = self._initial_headers[:dirty]
+        came = recvmmsg(descriptor, self._mmsghdr_pointer + slot, room, MSG_DONTWAIT, None)
         if came <= 0:
-            self._dirty = 0
+            self._used_header_count = 0
             return 0
-        self._dirty = first + came
+        self._used_header_count = first + came
         return int(came)
 
     def length(self, slot: int) -> int:
@@ -191,8 +191,8 @@ class ReceiveBuffers(FragmentBuffer):
     def gro_segment_size(self, slot: int) -> int:
         """Return the GRO segment size of the data in receive buffer `slot`; the full length for a single datagram."""
         control = slot * CONTROL_BYTES // 4
-        has_size = self._control_lengths[slot] >= _MIN_CONTROL_BYTES and self._controls[control + 3] == UDP_GRO
-        return self._controls[control + 4] if has_size else self._lengths[slot]
+        has_size = self._control_lengths[slot] >= _MIN_CONTROL_BYTES and self._control_messages[control + 3] == UDP_GRO
+        return self._control_messages[control + 4] if has_size else self._lengths[slot]
 
     def datagram(self, slot: int) -> bytes:
         """Return the datagram in a buffer slot.

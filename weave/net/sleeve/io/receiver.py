@@ -64,7 +64,7 @@ class Receiver:
         )
         self._buffered_fragments = 0
         """The number of fragments of an incomplete frame batch that occupy the first buffer slots."""
-        self._plain = memoryview(bytearray(limits.MAX_BATCH))
+        self._plaintext = memoryview(bytearray(limits.MAX_BATCH))
         self._uses_gro = False
         """Whether the kernel currently coalesces datagrams (UDP GRO)."""
         self._singles = 0
@@ -266,7 +266,7 @@ class Receiver:
         if not 0 < length <= limits.MAX_BATCH:
             self.counters["units of a wrong length"] += 1
             return True
-        plain = self._plain[:length]
+        plain = self._plaintext[:length]
         try:
             session.decryptor.decrypt_into(_nonce(DATA, counter), ciphertext, header, plain)
         except InvalidTag:

@@ -67,8 +67,8 @@ class RelayForwarder:
         self._buffers = buffers
         self._counters = counters
         self._decrypt_batch = decrypt_batch
-        self._fragment = fragment
-        self._partial: _PartialRelayedBatch | None = None
+        self._handle_fragment = fragment
+        self._partial_batch: _PartialRelayedBatch | None = None
         self._laid_out = 0
         self._full_payloads: list[memoryview] = []
         """The payload of a full fragment in each buffer slot, for the prepared datagram size."""
@@ -113,14 +113,14 @@ class RelayForwarder:
 
     def flush_partial_batches(self, now: float) -> None:
         """Move the fragments of an incomplete frame batch to the reassembly buffer, which requests retransmissions."""
-        partial = self._partial
-        self._partial = None
+        partial = self._partial_batch
+        self._partial_batch = None
         self.partial_deadline = FAR
         if partial is None:
             return
         for index in range(partial.received_count):
             header = HEADER.pack(_FRAGMENT, partial.fragment_count, index, partial.session_index, partial.counter)
-            self._fragment(
+            self._handle_fragment(
                 header + partial.ciphertext[index * partial.fragment_size : (index + 1) * partial.fragment_size],
                 partial.address,
                 now,
@@ -167,7 +167,7 @@ class RelayForwarder:
 
     def _reassemble(self, first: int, count: int, last_bytes: int, address: Address, now: float) -> bool:
         buffers = self._buffers
-        partial = self._partial
+        partial = self._partial_batch
         kind, total, index, receiver, counter = (
             self._inner_header(first) if last_bytes > _BOTH_BYTES else (0, 0, 0, 0, 0)
         )
@@ -197,7 +197,7 @@ class RelayForwarder:
             self.flush_partial_batches(now)
         ciphertext = b"".join(pieces)
         if received_count < total:
-            self._partial = _PartialRelayedBatch(receiver, counter, total, received_count, size, address, ciphertext)
+            self._partial_batch = _PartialRelayedBatch(receiver, counter, total, received_count, size, address, ciphertext)
             self.partial_deadline = now + limits.NACK_TAIL_S
             return True
         header = batch_header(receiver, counter, total)
@@ -205,7 +205,7 @@ class RelayForwarder:
             self.flush_partial_batches(now)
             return False
         if index:
-            self._partial = None
+            self._partial_batch = None
             self.partial_deadline = FAR
         return True
 

@@ -55,11 +55,11 @@ class Sender:
         self._destinations = sockets.destinations
         self._relay_sender = RelaySender()
         self._tap = tap
-        self._plain = memoryview(bytearray(_MAX_PLAIN_BYTES + _MAX_FRAME_BYTES + RECORD_HEAD))
-        self._first = self._plain[RECORD_HEAD:]
+        self._plaintext = memoryview(bytearray(_MAX_PLAIN_BYTES + _MAX_FRAME_BYTES + RECORD_HEAD))
+        self._first_frame_buffer = self._plaintext[RECORD_HEAD:]
         self._is_quiet = True
         """Whether at most one frame was waiting at the last read."""
-        self._ring: list[BatchSendBuffer] = []
+        self._send_buffers: list[BatchSendBuffer] = []
         self._next_index = 0
         self.sent_slots: dict[tuple[int, int], BatchSendBuffer] = {}
         """The retransmission buffer for large frame batches, by receiver index and counter."""
@@ -73,7 +73,7 @@ class Sender:
 
         `first` is a frame that the caller has already read. It is sent first.
         """
-        plain = self._plain
+        plain = self._plaintext
         tap = self._tap
         peers = self._peers
         macs = self.macs
@@ -82,7 +82,7 @@ class Sender:
         target = ALL_PEERS
         batches = 0
         frames = 0
-        room = self._first
+        room = self._first_frame_buffer
         # While frames arrive singly, send the first one without checking for another.
         enough = 0 if self._is_quiet else limits.AGGREGATE
         room[: len(first)] = first
@@ -118,7 +118,7 @@ class Sender:
             self._dispatch(target, plain[:filled], now)
             batches = batches + 1
             filled = 0
-            room = self._first
+            room = self._first_frame_buffer
             enough = limits.AGGREGATE
         self._is_quiet = frames < 2
         if filled:
@@ -251,11 +251,11 @@ class Sender:
             peer.mtu_search.fall_back_to_smaller_size(now)
 
     def _next_send_buffer(self, size: int) -> BatchSendBuffer:
-        if len(self._ring) < limits.RESEND_RING:
+        if len(self._send_buffers) < limits.RESEND_RING:
             slot = BatchSendBuffer(size)
-            self._ring.append(slot)
+            self._send_buffers.append(slot)
             return slot
-        slot = self._ring[self._next_index]
+        slot = self._send_buffers[self._next_index]
         self._next_index = (self._next_index + 1) % limits.RESEND_RING
         if slot.key is not None:
             self.sent_slots.pop(slot.key, None)

@@ -56,40 +56,40 @@ class HandshakeLimiter:
         self._unverified_bucket = TokenBucket(limits.HANDSHAKES_PER_S, limits.HANDSHAKES_BURST)
         self._verified_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
         self._cookie_reply_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
-        self._seen: OrderedDict[bytes, None] = OrderedDict()
-        self._secrets = (random_bytes(_SECRET_BYTES), random_bytes(_SECRET_BYTES))
-        self._renewed = 0.0
+        self._seen_initiations: OrderedDict[bytes, None] = OrderedDict()
+        self._cookie_secrets = (random_bytes(_SECRET_BYTES), random_bytes(_SECRET_BYTES))
+        self._secret_rotated_at = 0.0
 
     def evaluate_initiation(
         self, signed: bytes, first_tag: bytes, second_tag: bytes, address: Address, now: float
     ) -> HandshakeVerdict:
         """Decide whether to accept a handshake initiation, drop it, or reply with a cookie challenge."""
-        if first_tag in self._seen:
+        if first_tag in self._seen_initiations:
             return HandshakeVerdict.REFUSE
         if not self._unverified_bucket.take(now) and not self._has_valid_cookie(signed, second_tag, address, now):
             return HandshakeVerdict.COOKIE if self._cookie_reply_bucket.take(now) else HandshakeVerdict.REFUSE
-        self._seen[first_tag] = None
-        if len(self._seen) > limits.SEEN_INITIATIONS:
-            self._seen.popitem(last=False)
+        self._seen_initiations[first_tag] = None
+        if len(self._seen_initiations) > limits.SEEN_INITIATIONS:
+            self._seen_initiations.popitem(last=False)
         return HandshakeVerdict.SERVE
 
     def cookie_reply(self, key: bytes, first_tag: bytes, receiver: int, address: Address, now: float) -> bytes:
         """Return the encrypted cookie reply, a challenge that verifies an initiator's source address under load."""
         self._rotate_secret(now)
         nonce = self._random_bytes(_NONCE_BYTES)
-        ciphertext = AESGCM(key).encrypt(nonce, _cookie(self._secrets[0], address), first_tag)
+        ciphertext = AESGCM(key).encrypt(nonce, _cookie(self._cookie_secrets[0], address), first_tag)
         return COOKIE_HEAD.pack(DatagramType.COOKIE, receiver, nonce, ciphertext)
 
     def _has_valid_cookie(self, signed: bytes, second_tag: bytes, address: Address, now: float) -> bool:
         self._rotate_secret(now)
         return any(
-            compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag) for secret in self._secrets
+            compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag) for secret in self._cookie_secrets
         ) and self._verified_bucket.take(now)
 
     def _rotate_secret(self, now: float) -> None:
-        if now - self._renewed >= limits.COOKIE_LIFE_S:
-            self._secrets = (self._random_bytes(_SECRET_BYTES), self._secrets[0])
-            self._renewed = now
+        if now - self._secret_rotated_at >= limits.COOKIE_LIFE_S:
+            self._cookie_secrets = (self._random_bytes(_SECRET_BYTES), self._cookie_secrets[0])
+            self._secret_rotated_at = now
 
 
 def decrypt_cookie(datagram: bytes, key: bytes, first_tag: bytes) -> bytes | None:

@@ -1,6 +1,6 @@
 """The anti-replay window: like RFC 6479, but with a single large integer as the bitmap. No I/O.
 
-Bit i of `_bits` stands for the counter `_marked - i`. Check a counter before decrypting its datagram. Mark the
+Bit i of `_seen_bitmap` stands for the counter `_highest_marked_counter - i`. Check a counter before decrypting its datagram. Mark the
 counter only after authentication, so that an attacker cannot move the window.
 """
 
@@ -24,13 +24,13 @@ class BatchCounters(ctypes.Structure):
 class ReplayWindow:
     """The anti-replay window for one direction of one session."""
 
-    __slots__ = ("_bits", "_counters", "_marked")
+    __slots__ = ("_seen_bitmap", "_counters", "_highest_marked_counter")
 
     def __init__(self, counters: BatchCounters | None = None) -> None:
         self._counters = BatchCounters(0, -1) if counters is None else counters
-        self._bits = 0
-        self._marked = -1
-        """The highest counter in `_bits`.
+        self._seen_bitmap = 0
+        self._highest_marked_counter = -1
+        """The highest counter in `_seen_bitmap`.
 
         Only the fast path raises `highest_counter` beyond it, one frame batch at a time.
         """
@@ -45,23 +45,23 @@ class ReplayWindow:
         age = self._counters.highest_received - counter
         if age < 0:
             return True
-        if self._marked != self._counters.highest_received:
+        if self._highest_marked_counter != self._counters.highest_received:
             self._sync_with_fast_path()
-        return age < REPLAY_WINDOW and not self._bits >> age & 1
+        return age < REPLAY_WINDOW and not self._seen_bitmap >> age & 1
 
     def mark_seen(self, counter: int) -> None:
         """Mark an authenticated counter as seen."""
-        if self._marked != self._counters.highest_received:
+        if self._highest_marked_counter != self._counters.highest_received:
             self._sync_with_fast_path()
-        age = self._marked - counter
+        age = self._highest_marked_counter - counter
         if age >= 0:
-            self._bits |= 1 << age
+            self._seen_bitmap |= 1 << age
             return
-        self._bits = (self._bits << -age & _MASK) | 1 if -age < REPLAY_WINDOW else 1
-        self._marked = self._counters.highest_received = counter
+        self._seen_bitmap = (self._seen_bitmap << -age & _MASK) | 1 if -age < REPLAY_WINDOW else 1
+        self._highest_marked_counter = self._counters.highest_received = counter
 
     def _sync_with_fast_path(self) -> None:
         """Advance the replay window past the frame batches that the C fast path has already decrypted."""
-        count = min(self._counters.highest_received - self._marked, REPLAY_WINDOW)
-        self._bits = (self._bits << count | (1 << count) - 1) & _MASK
-        self._marked = self._counters.highest_received
+        count = min(self._counters.highest_received - self._highest_marked_counter, REPLAY_WINDOW)
+        self._seen_bitmap = (self._seen_bitmap << count | (1 << count) - 1) & _MASK
+        self._highest_marked_counter = self._counters.highest_received
