@@ -92,7 +92,8 @@ class _DatabaseThread:
         """Queue a request; block while the queue is full. A cancelled call queues nothing."""
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            self._queue_slots.acquire_nowait()  # no checkpoint here, so that requests of the same trio step share a write
+            # No checkpoint here, so that requests of the same trio step share a write.
+            self._queue_slots.acquire_nowait()
         except trio.WouldBlock:
             await self._queue_slots.acquire()
         if self._is_stopped:

@@ -78,7 +78,7 @@ class Ledger:
         name, core = host.node.ip, host.core
         ownership = core.ownership
         view = (
-            (ownership.segments, core.space.quarantined_intervals)
+            (ownership.owned_segments, core.space.quarantined_intervals)
             if ownership is not None and core.is_active()
             else ((), ())
         )
@@ -120,7 +120,7 @@ class Ledger:
         for host in up:
             if host.core.ownership is None:
                 raise InvariantBroken(f"{host.node.ip} has no ring: {host.core.status()}")
-            rings[host.node.ip] = (host.core.ownership.initial, host.core.ownership.ring.ranges())
+            rings[host.node.ip] = (host.core.ownership.initial_allocation, host.core.ownership.ring.ranges())
         if len(set(map(str, rings.values()))) != 1:
             raise InvariantBroken(f"{len(set(map(str, rings.values())))} views of the ring")
         assert up[0].core.ownership is not None

@@ -274,7 +274,7 @@ class Sites:
 
     def _check_twin(self) -> None:
         """Enter the twin's addresses into the common ledger if any cluster has accepted the twin."""
-        if any(self.twin.cluster in site.observer.state.joined for site in self.joined):
+        if any(self.twin.cluster in site.observer.state.joined_clusters for site in self.joined):
             for address, (host, container) in self.twin.ledger.allocations.items():
                 self.joined[0].ledger.promise(host, container, address)
 

@@ -63,7 +63,7 @@ class Sleeves:
     def _receive(self, name: PeerName, datagram: bytes, source: Address) -> None:
         core = self.cores[name]
         taken = (
-            core.relaying.handle_relayed(datagram, source)
+            core.relay_router.handle_relayed(datagram, source)
             if datagram[0] == DatagramType.RELAYED
             else (datagram, source)
         )

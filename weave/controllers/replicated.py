@@ -39,7 +39,7 @@ class GossipTable(Generic[K, V]):
         on_changed: Callable[[Sequence[K]], None],
     ) -> None:
         """`on_changed` is called with the keys whose entries changed, after local and after remote changes."""
-        self.refused = 0
+        self.rejection_counts = 0
         """The number of invalid entries received."""
         self._mesh = mesh
         self._local_peer = local_peer
@@ -56,7 +56,7 @@ class GossipTable(Generic[K, V]):
             try:
                 key, value = self._decode(change.key, change.value)
             except WireError:
-                self.refused += 1
+                self.rejection_counts += 1
                 continue
             if self._table.set(change.owner, key, value):
                 changed[key] = None

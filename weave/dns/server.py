@@ -149,7 +149,10 @@ class DnsServer:
             nursery, self._listeners, self._desired_addresses, self._config.listen_port or self._config.port
         )
         self._reconcile_listeners(
-            nursery, self._fallback_listeners, () if self._is_port_redirected else self._desired_addresses, self._config.port
+            nursery,
+            self._fallback_listeners,
+            () if self._is_port_redirected else self._desired_addresses,
+            self._config.port,
         )
 
     def _reconcile_listeners(

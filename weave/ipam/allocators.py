@@ -116,7 +116,9 @@ class Allocators:
 
     def lookup(self, ident: str, subnet: IPNetwork | None = None) -> list[IPInterface]:
         """Return the addresses of `ident`, in one subnet or all."""
-        services = self._services.values() if subnet is None else [self._services.get(subnet.version, self._primary_service)]
+        services = (
+            self._services.values() if subnet is None else [self._services.get(subnet.version, self._primary_service)]
+        )
         return [address for service in services for address in service.lookup(ident, subnet)]
 
     def owned(self) -> dict[str, list[IPInterface]]:

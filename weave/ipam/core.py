@@ -86,7 +86,7 @@ class IpamCore(IpamStatus):
         self._rng = rng
         self._init_mode = init
         self._keys = GossipKeyCodec(address_range)
-        self._early_ranges: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
+        self._ranges_received_before_ring: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
         """Ranges that peers published before this peer had a ring."""
         self._has_seen_peers = False
         """Whether any other peer was reachable since the start."""
@@ -100,8 +100,10 @@ class IpamCore(IpamStatus):
 
     def start(self, now: float) -> list[Effect]:
         """Start the ring sync and gossip this peer's address ranges. Call this once, before any other method."""
-        self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S if self.space.may_be_copy else SYNC_GRACE_S, START_SETTLE_S)
-        if self.space.may_be_copy:
+        self.startup_sync.start(
+            now, STALE_SYNC_TIMEOUT_S if self.space.is_state_file_shared else SYNC_GRACE_S, START_SETTLE_S
+        )
+        if self.space.is_state_file_shared:
             # an address that is released here may still be in use on the original host
             for address, _ in self.space.allocations():
                 self.space.mark_possibly_used(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
@@ -355,7 +357,7 @@ class IpamCore(IpamStatus):
         before = self.bootstrap.free_space_hints.get(peer)
         if before is None or entry.free_count_log2 > before.free_count_log2:
             self._ring_member.space_requests.retry_peers([peer], now)
-        local = self._ring_member.ownership.initial.ring_id
+        local = self._ring_member.ownership.initial_allocation.ring_id
         return self.is_superseded or entry.ring_id != local or (before is not None and before.ring_id != local)
 
     def _ranges_changed(self, entries: Sequence[tuple[PeerName, RangeEntry]], now: float) -> None:
@@ -363,7 +365,7 @@ class IpamCore(IpamStatus):
             self._ring_member.ranges_changed(entries, now)
             return
         for owner, entry in entries:
-            self._early_ranges[owner, entry.block] = entry
+            self._ranges_received_before_ring[owner, entry.block] = entry
 
     # --- getting a ring ----------------------------------------------------------------------------------------------
 
@@ -385,8 +387,8 @@ class IpamCore(IpamStatus):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
             self.startup_sync.start(now)  # a previous process of this peer may have owned a part of the ring
-        early = self._early_ranges
-        self._early_ranges = {}
+        early = self._ranges_received_before_ring
+        self._ranges_received_before_ring = {}
         member.ranges_changed([(owner, early[owner, block]) for owner, block in sorted(early)], now)
         member.check_competing_ring()
 

@@ -124,7 +124,7 @@ class RingMember:
 
     def check_competing_ring(self) -> None:
         """Check whether another IPAM ring takes precedence over this ring. If not, retry the pending requests."""
-        initial = self.ownership.initial
+        initial = self.ownership.initial_allocation
         bootstrap = self._core.bootstrap
         bootstrap.publish_ring_tiebreak(initial)
         other = bootstrap.competing_ring(initial)
@@ -140,7 +140,7 @@ class RingMember:
         local = [
             (owner, entry.block, entry.range)
             for owner, entry in entries
-            if entry.range is None or entry.ring_id == self.ownership.initial.ring_id
+            if entry.range is None or entry.ring_id == self.ownership.initial_allocation.ring_id
         ]
         self._merge([range_ for _, _, range_ in local if range_ is not None], now)
         for owner, block, range_ in local:
@@ -157,7 +157,7 @@ class RingMember:
     def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> None:
         """Process a unicast message of another peer."""
         try:
-            message = decode(self._core.address_range, self.ownership.initial.ring_id, payload)
+            message = decode(self._core.address_range, self.ownership.initial_allocation.ring_id, payload)
         except RemoteError:
             self._core.refused[MALFORMED_MESSAGE] += 1
             return
@@ -204,7 +204,7 @@ class RingMember:
         self._merge(deny.ranges, now)
         if deny.reason is not SpaceDenialReason.IN_USE:
             return
-        if bounds[0] in self._core.space.unowned:
+        if bounds[0] in self._core.space.unowned_addresses:
             self._core.contested[bounds[0]] = f"{deny.owner_id} on {self._core.format_peer(source)}"
         for request, spec in list(self._core.address_requests.pending.items()):
             if spec.claimed_address is not None and spec.bounds == bounds:
@@ -217,7 +217,7 @@ class RingMember:
 
     def _on_view_response(self, source: PeerName, view: RingViewResponse, now: float) -> None:
         if self._startup_sync.is_expected_nonce(view.nonce):
-            hold_s = limits.CLONE_SUSPECT_HOLD_S if self._core.space.may_be_copy else limits.SUSPECT_HOLD_S
+            hold_s = limits.CLONE_SUSPECT_HOLD_S if self._core.space.is_state_file_shared else limits.SUSPECT_HOLD_S
             for start, end in view.in_use_intervals:
                 self._core.space.mark_possibly_used(start, end, now + hold_s)
             self.should_retry_requests |= self._startup_sync.record_ring_sync_reply(now)
@@ -230,7 +230,7 @@ class RingMember:
         self._merge(view.ranges, now)
 
     def _send(self, peer: PeerName, message: Message) -> None:
-        self._outbox.send(peer, self.ownership.initial.ring_id, message)
+        self._outbox.send(peer, self.ownership.initial_allocation.ring_id, message)
 
     # --- serving requests --------------------------------------------------------------------------------------------
 
@@ -241,7 +241,7 @@ class RingMember:
             self.should_retry_requests = False
             requests.serve_pending()
         self.space_requests.set_needed_intervals(
-            requests.pending_intervals(), self._intervals_to_reclaim() if self._core.space.unowned else ()
+            requests.pending_intervals(), self._intervals_to_reclaim() if self._core.space.unowned_addresses else ()
         )
         for step in self.space_requests.advance_searches(self._donor_weights, now):
             if step.query is not None and step.peer is not None:
@@ -253,10 +253,10 @@ class RingMember:
         """Return the address intervals that local containers use but other peers own."""
         space = self._core.space
         contested = self._core.contested
-        for address in contested.keys() - space.unowned:
+        for address in contested.keys() - space.unowned_addresses:
             del contested[address]
         runs = IntervalSet(
-            (address, address + 1) for address in self._core.address_range.filter_addresses(space.unowned)
+            (address, address + 1) for address in self._core.address_range.filter_addresses(space.unowned_addresses)
         )
         parts = [
             (at, min(at + limits.MAX_RECLAIM, end))
@@ -284,7 +284,7 @@ class RingMember:
 
     def ring_peers(self) -> list[PeerName]:
         """Return the reachable peers that are known to run the same ring."""
-        return self._core.bootstrap.ring_peers(self.ownership.initial.ring_id)
+        return self._core.bootstrap.ring_peers(self.ownership.initial_allocation.ring_id)
 
     def _peers_to_sync_with(self) -> list[PeerName]:
         """Return the peers to sync with: the known members of this ring, or else all reachable peers."""

@@ -17,7 +17,7 @@ class PendingEffects:
     """Queues the side effects of the current IPAM event, and tracks the gossip entries that this peer has published."""
 
     def __init__(self, address_range: AllocationRange) -> None:
-        self.published: dict[bytes, bytes] = {}
+        self.published_entries: dict[bytes, bytes] = {}
         """The local entries in the gossip channel, including those whose effects have not been executed yet."""
         self._address_range = address_range
         self._rows: list[Change] = []
@@ -29,12 +29,12 @@ class PendingEffects:
 
     def publish(self, key: bytes, value: bytes | None) -> None:
         """Queue an update of this peer's gossip entry `key`; None withdraws it. An unchanged value is skipped."""
-        if self.published.get(key) == value:
+        if self.published_entries.get(key) == value:
             return
         if value is None:
-            del self.published[key]
+            del self.published_entries[key]
         else:
-            self.published[key] = value
+            self.published_entries[key] = value
         self._effects.append(Publish(key, value))
 
     def record_published(self, key: bytes, value: bytes | None) -> None:
@@ -43,9 +43,9 @@ class PendingEffects:
         A `value` of None means that the entry has been withdrawn.
         """
         if value is None:
-            self.published.pop(key, None)
+            self.published_entries.pop(key, None)
         else:
-            self.published[key] = value
+            self.published_entries[key] = value
 
     def send(self, peer: PeerName, ring_id: bytes, message: messages.Message) -> None:
         """Queue a unicast IPAM message to a peer."""

@@ -29,11 +29,11 @@ class RingOwnership:
         outbox: PendingEffects,
     ) -> None:
         self.ring = Ring(address_range, initial)
-        self.initial = initial
-        self.space = space
-        self.segments: tuple[RingSegment, ...] = ()
+        self.initial_allocation = initial
+        self.address_pool = space
+        self.owned_segments: tuple[RingSegment, ...] = ()
         """The segments that this peer owns, in address order."""
-        self.disputed: dict[AddressBlock, Range] = {}
+        self.disputed_ranges: dict[AddressBlock, Range] = {}
         """The losing record of each block that two peers changed concurrently."""
         self._local_peer = local_peer
         self._outbox = outbox
@@ -66,11 +66,13 @@ class RingOwnership:
         """Reserve locally owned addresses that another peer's containers still use."""
         addresses = [
             address
-            for address, peers in self.space.announced_addresses()
-            if peer in peers and address in self.space.owned and self.space.allocation(address) is None
+            for address, peers in self.address_pool.announced_addresses()
+            if peer in peers
+            and address in self.address_pool.owned_space
+            and self.address_pool.allocation(address) is None
         ]
         for address in addresses:
-            self.space.reserve_for_peer(address, peer)
+            self.address_pool.reserve_for_peer(address, peer)
         self._outbox.persist([self._rows.put_reservation(address, peer) for address in addresses])
 
     def end_reservations(self, peers: Collection[PeerName], until: float) -> None:
@@ -78,9 +80,9 @@ class RingOwnership:
 
         This host does not allocate those IPs before the time `until`, so that the peers can reclaim them.
         """
-        addresses = [address for address, peer in sorted(self.space.reserved.items()) if peer in peers]
+        addresses = [address for address, peer in sorted(self.address_pool.reserved.items()) if peer in peers]
         for address in addresses:
-            self.space.end_reservation(address, until)
+            self.address_pool.end_reservation(address, until)
         self._outbox.persist([self._rows.delete_address(address) for address in addresses])
 
     def record_publisher(self, publisher: PeerName, block: AddressBlock, range_: Range | None) -> None:
@@ -105,23 +107,23 @@ class RingOwnership:
     def _merge_range(self, new: Range) -> bool:
         old = self.ring.get(new.block)
         if old is not None and old.version == new.version and old.owner != new.owner:
-            self.disputed[new.block] = min(old, new, key=lambda range_: range_.precedence)
+            self.disputed_ranges[new.block] = min(old, new, key=lambda range_: range_.precedence)
         if not self.ring.merge(new):
             return False
         if old is not None and old.version != new.version:
-            self.disputed.pop(new.block, None)
-        self._outbox.persist([self._rows.put_range(self.initial.ring_id, new)])
+            self.disputed_ranges.pop(new.block, None)
+        self._outbox.persist([self._rows.put_range(self.initial_allocation.ring_id, new)])
         return True
 
     def _affects_owned_space(self, new: Range) -> bool:
         """Return whether a new ring record may change the address space that this peer owns."""
-        return new.owner == self._local_peer or self.space.owned.count(new.block.start, new.block.end) > 0
+        return new.owner == self._local_peer or self.address_pool.owned_space.count(new.block.start, new.block.end) > 0
 
     def _update_owned_segments(self) -> None:
         local = tuple(self.ring.segments_of(self._local_peer))
-        if local != self.segments:
-            self.segments = local
-            self.space.set_owned_segments(local)
+        if local != self.owned_segments:
+            self.owned_segments = local
+            self.address_pool.set_owned_segments(local)
 
     def _publish_block_owner(self, block: AddressBlock) -> None:
         """Gossip who owns an address block while this peer owns or transfers the block; else withdraw the entry."""
@@ -134,5 +136,5 @@ class RingOwnership:
                 or (held.writer == self._local_peer and not self.is_published_by_owner(held))
             )
         )
-        value = encode_range(self.initial.ring_id, held) if is_due and held is not None else None
+        value = encode_range(self.initial_allocation.ring_id, held) if is_due and held is not None else None
         self._outbox.publish(self._keys.range_key(block), value)

@@ -76,8 +76,8 @@ class Ring:
 
     def __init__(self, address_range: AllocationRange, initial: InitialAllocation) -> None:
         self.address_range = address_range
-        self.initial = initial
-        self.written = 0
+        self.initial_allocation = initial
+        self.written_block_count = 0
         """The number of blocks that were written since the initial allocation."""
         self._ranges_by_size: dict[int, dict[int, Range]] = {}
         self._block_sizes: list[int] = []
@@ -91,7 +91,7 @@ class Ring:
         old = self.get(new.block)
         if old is not None and old.precedence >= new.precedence:
             return False
-        self.written += old is None or old.version == 0
+        self.written_block_count += old is None or old.version == 0
         self._put(new)
         return True
 
@@ -129,7 +129,9 @@ class Ring:
 
     def ranges(self) -> list[Range]:
         """Return the ring records written since the initial allocation, sorted by address."""
-        written = [range_ for by_start in self._ranges_by_size.values() for range_ in by_start.values() if range_.version]
+        written = [
+            range_ for by_start in self._ranges_by_size.values() for range_ in by_start.values() if range_.version
+        ]
         return sorted(written, key=lambda range_: (range_.block.start, -range_.block.size))
 
     def overlapping_ranges(self, low: int, high: int, max_count: int) -> list[Range]:

@@ -51,13 +51,13 @@ class AddressPool:
     """The address pool of one peer."""
 
     def __init__(self) -> None:
-        self.owned = IntervalSet()
-        self.free = IntervalSet()
-        self.unowned: set[int] = set()
+        self.owned_space = IntervalSet()
+        self.free_space = IntervalSet()
+        self.unowned_addresses: set[int] = set()
         """Addresses that are allocated on this host but not owned by this peer."""
         self.reserved: dict[int, PeerName] = {}
         """Addresses of containers of a peer that was taken over."""
-        self.may_be_copy = False
+        self.is_state_file_shared = False
         """Whether another machine may have a copy of the state file; see `mark_shared_with_clone`."""
         self._taken_over = IntervalSet()
         self._descending_space = IntervalSet()
@@ -159,7 +159,7 @@ class AddressPool:
             (
                 address
                 for _, address in sorted(held) + sorted(left)
-                if address in self.owned and not self._is_used_remotely(address) and skip(address) is None
+                if address in self.owned_space and not self._is_used_remotely(address) and skip(address) is None
             ),
             None,
         )
@@ -183,7 +183,9 @@ class AddressPool:
 
     def _first_non_excluded_ip(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
         while (
-            address := self.free.highest_in_range(low, high) if from_top else self.free.lowest_between(low, high)
+            address := self.free_space.highest_in_range(low, high)
+            if from_top
+            else self.free_space.lowest_between(low, high)
         ) is not None:
             skipped = skip(address)
             if skipped is None:
@@ -201,11 +203,11 @@ class AddressPool:
         the lowest address. Addresses that another host may still allocate are granted only if no others are free. That
         host is their previous owner, or has a copy of this peer's state file.
         """
-        most = max(1, self.free.count(low, high) // 2)
+        most = max(1, self.free_space.count(low, high) // 2)
         free = [
             (segment, start, end)
             for segment in segments
-            for start, end in self.free.intervals_between(max(low, segment.start), min(high, segment.end))
+            for start, end in self.free_space.intervals_between(max(low, segment.start), min(high, segment.end))
         ]
         own = [(segment, *part) for segment, start, end in free for part in self._conflict_free_intervals(start, end)]
         return _largest_block(own, most) or _largest_block(free, most)
@@ -215,11 +217,16 @@ class AddressPool:
 
         Such an interval was taken over from a dead peer, or comes from a copied state file.
         """
-        return self._taken_over.interval_containing(address) or self._space_shared_with_clone.interval_containing(address)
+        return self._taken_over.interval_containing(address) or self._space_shared_with_clone.interval_containing(
+            address
+        )
 
     def _conflict_free_intervals(self, start: int, end: int) -> IntervalSet:
         unshared = IntervalSet([(start, end)])
-        for part in (*self._taken_over.intervals_between(start, end), *self._space_shared_with_clone.intervals_between(start, end)):
+        for part in (
+            *self._taken_over.intervals_between(start, end),
+            *self._space_shared_with_clone.intervals_between(start, end),
+        ):
             unshared.remove(*part)
         return unshared
 
@@ -231,14 +238,14 @@ class AddressPool:
         self._addresses_by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix_length
         self._blocked_until.pop(address, None)
         self.reserved.pop(address, None)
-        self.free.remove(address, address + 1)
-        if address not in self.owned:
-            self.unowned.add(address)
+        self.free_space.remove(address, address + 1)
+        if address not in self.owned_space:
+            self.unowned_addresses.add(address)
 
     def release(self, address: int, until: float) -> None:
         """Release an IP, and block its reuse until the time `until`."""
         owner_id = self._allocations_by_address.pop(address).owner_id
-        self.unowned.discard(address)
+        self.unowned_addresses.discard(address)
         local = self._addresses_by_owner[owner_id]
         del local[address]
         if not local:
@@ -248,7 +255,7 @@ class AddressPool:
     def reserve_for_peer(self, address: int, peer: PeerName) -> None:
         """Reserve an IP that is still in use on a peer whose ranges were taken over."""
         self.reserved[address] = peer
-        self.free.remove(address, address + 1)
+        self.free_space.remove(address, address + 1)
 
     def end_reservation(self, address: int, until: float) -> None:
         """Release an IP that was reserved for a removed peer, because that peer has rejoined.
@@ -262,19 +269,19 @@ class AddressPool:
         """Set the remote peers that announce an address as in use; with no peers, the address is free again."""
         if peers:
             self._announcers_by_address[address] = peers
-            self.free.remove(address, address + 1)
+            self.free_space.remove(address, address + 1)
         elif self._announcers_by_address.pop(address, None) is not None:
             self._free_if_unused(address)
 
     def quarantine(self, start: int, end: int, until: float) -> None:
         """Block allocation of the addresses from `start` up to (excluding) `end` until `until`."""
         self._quarantines.append((until, start, end))
-        self.free.remove(start, end)
+        self.free_space.remove(start, end)
 
     def mark_possibly_used(self, start: int, end: int, until: float) -> None:
         """Skip possibly used IPs in automatic allocation until the time `until`. They can still be claimed."""
         self._possibly_used_intervals.append((until, start, end))
-        self.free.remove(start, end)
+        self.free_space.remove(start, end)
 
     def set_owned_segments(self, segments: Sequence[RingSegment]) -> None:
         """Set the segments of the IPAM ring that this peer owns."""
@@ -282,20 +289,22 @@ class AddressPool:
         self._taken_over = IntervalSet(
             (segment.start, segment.end) for segment in segments if segment.range.is_taken_over
         )
-        self._descending_space = IntervalSet((segment.start, segment.end) for segment in segments if segment.takeover_count % 2)
+        self._descending_space = IntervalSet(
+            (segment.start, segment.end) for segment in segments if segment.takeover_count % 2
+        )
         self._ascending_space = IntervalSet(
             (segment.start, segment.end) for segment in segments if not segment.takeover_count % 2
         )
-        if owned == self.owned:
+        if owned == self.owned_space:
             return
-        self.owned = owned
-        self.unowned = {address for address in self._allocations_by_address if address not in owned}
+        self.owned_space = owned
+        self.unowned_addresses = {address for address in self._allocations_by_address if address not in owned}
         self._rebuild_free_set()
 
     def mark_shared_with_clone(self) -> None:
         """Record that a clone with a copy of the state file may allocate from this peer's ranges."""
-        self.may_be_copy = True
-        self._space_shared_with_clone = IntervalSet(self.owned)
+        self.is_state_file_shared = True
+        self._space_shared_with_clone = IntervalSet(self.owned_space)
 
     def free_expired_exclusions(self, now: float) -> bool:
         """Free the addresses whose temporary exclusion has expired; return whether any address was freed."""
@@ -321,7 +330,7 @@ class AddressPool:
         return min([first, *(until for until, _, _ in (*self._quarantines, *self._possibly_used_intervals))])
 
     def _delay_reuse(self, address: int, until: float) -> None:
-        if address in self.owned:
+        if address in self.owned_space:
             self._blocked_until[address] = until
             heappush(self._reuse_delays, (until, address))
 
@@ -336,18 +345,23 @@ class AddressPool:
     def _free_if_unused(self, address: int) -> None:
         known: Iterable[Collection[int]] = (self._allocations_by_address, self._blocked_until, self.reserved)
         if (
-            address in self.owned
+            address in self.owned_space
             and not self._is_used_remotely(address)
             and not any(address in addresses for addresses in known)
         ):
-            self.free.add(address, address + 1)
+            self.free_space.add(address, address + 1)
 
     def _rebuild_free_set(self) -> None:
-        self.free = IntervalSet(self.owned)
-        for address in (*self._allocations_by_address, *self._blocked_until, *self.reserved, *self._announcers_by_address):
-            self.free.remove(address, address + 1)
+        self.free_space = IntervalSet(self.owned_space)
+        for address in (
+            *self._allocations_by_address,
+            *self._blocked_until,
+            *self.reserved,
+            *self._announcers_by_address,
+        ):
+            self.free_space.remove(address, address + 1)
         for _, start, end in (*self._quarantines, *self._possibly_used_intervals):
-            self.free.remove(start, end)
+            self.free_space.remove(start, end)
 
 
 def _is_temporarily_excluded(periods: Iterable[tuple[float, int, int]], address: int) -> bool:

@@ -76,7 +76,7 @@ class IpamStatus:
 
     def owned_blocks(self) -> list[IPNetwork]:
         """Return the address space that this peer owns, as CIDR blocks."""
-        segments = () if self.ownership is None else self.ownership.segments
+        segments = () if self.ownership is None else self.ownership.owned_segments
         return [
             ip_network((self.address_range.to_address(block.start), self.address_range.prefix_length(block)))
             for segment in segments
@@ -196,18 +196,20 @@ class IpamStatus:
         )
 
     def _describe_superseding_ring(self, ownership: RingOwnership) -> str:
-        competitor = self.bootstrap.competing_ring(ownership.initial)
+        competitor = self.bootstrap.competing_ring(ownership.initial_allocation)
         assert competitor is not None, "another ring supersedes the local ring"
         peer, other = competitor
-        if other.network != ownership.initial.network and not self._ring_predates(ownership.initial, other):
+        if other.network != ownership.initial_allocation.network and not self._ring_predates(
+            ownership.initial_allocation, other
+        ):
             return (
                 f"{self.format_peer(peer)} runs a ring of the range {other.network}, but this peer uses "
-                f"{ownership.initial.network}; allocation is suspended here: run `weave reset` on this side and "
-                f"launch with --ipalloc-range {other.network}"
+                f"{ownership.initial_allocation.network}; allocation is suspended here: run `weave reset` on this side "
+                f"and launch with --ipalloc-range {other.network}"
             )
-        remote, local = (len(self.bootstrap.ring_peers(ring.ring_id)) for ring in (other, ownership.initial))
+        remote, local = (len(self.bootstrap.ring_peers(ring.ring_id)) for ring in (other, ownership.initial_allocation))
         advice = "run `weave reset` on this side and launch again, or reset the other side to keep the local ring"
-        if self._ring_predates(ownership.initial, other):
+        if self._ring_predates(ownership.initial_allocation, other):
             advice = RESET_NEWER
         return (
             f"{self.format_peer(peer)} runs another ring (connected hosts: {remote} in that ring, {local + 1} in the "
@@ -216,7 +218,7 @@ class IpamStatus:
 
     def _ring_predates(self, ring: InitialAllocation, other: InitialAllocation) -> bool:
         assert self.ownership is not None, "only a member of a ring compares rings"
-        return self.bootstrap.ring_predates(ring, other, self.ownership.initial)
+        return self.bootstrap.ring_predates(ring, other, self.ownership.initial_allocation)
 
     def _describe_conflicts(self) -> Iterator[str]:
         ownership = self.ownership
@@ -225,20 +227,20 @@ class IpamStatus:
             yield conflict
         if ownership is None:
             return
-        competitor = self.bootstrap.competing_ring(ownership.initial)
+        competitor = self.bootstrap.competing_ring(ownership.initial_allocation)
         if competitor is not None and not conflict:
             peer, other = competitor
-            is_older = self._ring_predates(other, ownership.initial)
+            is_older = self._ring_predates(other, ownership.initial_allocation)
             advice = RESET_NEWER if is_older else "run `weave reset` on that host and launch it again"
             yield f"{self.format_peer(peer)} runs another ring; {advice}"
-        for block, loser in sorted(ownership.disputed.items()):
+        for block, loser in sorted(ownership.disputed_ranges.items()):
             held = ownership.ring.get(block)
             if held is not None:
                 yield (
                     f"{self.address_range.to_cidr(block)} was given to {self.format_peer(held.owner)} and to "
                     f"{self.format_peer(loser.owner)} concurrently; {self.format_peer(held.owner)} owns it now"
                 )
-        for address in self.address_range.filter_addresses(self.space.unowned):
+        for address in self.address_range.filter_addresses(self.space.unowned_addresses):
             yield self._describe_unowned_address(address, ownership.ring.range_at(address).owner)
 
     def _describe_unowned_address(self, address: int, owner: PeerName) -> str:

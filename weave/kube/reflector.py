@@ -114,8 +114,8 @@ class Reflector:
     def __init__(self, kind: str, rng: "Random", *, may_be_absent: bool = False) -> None:
         """Create the reflector. With `may_be_absent`, a missing CRD counts as an empty list."""
         self.is_synced = False
-        self.relists = 0
-        self.skipped = 0
+        self.relist_count = 0
+        self.skipped_object_count = 0
         """The number of invalid lines and objects that were skipped."""
         self._kind = kind
         self._rng = rng
@@ -123,20 +123,20 @@ class Reflector:
         self._resource_versions: dict[str, str] = {}
         self._listed_keys: set[str] = set()
         self._continue_token = ""
-        self._missed_since: float | None = None
+        self._kind_absent_since: float | None = None
         """The time at which the API server first reported the kind as not installed."""
         self._page_size = limits.PAGE_OBJECTS
-        self._stale_lists = 0
+        self._stale_list_count = 0
         self._page_failures = 0
         """The number of failed requests for the current page."""
         self._resource_version = ""
         """The last resource version seen; empty if a list is needed."""
-        self._must_compare = False
+        self._must_check_resource_version = False
         """The server's resource version must be checked for a rollback (etcd restore) before the next watch."""
         self._opened_at: float | None = None
         self._had_event = False
         self._backoff = ApiBackoff(rng)
-        self._was_outdated = False
+        self._has_version_expired = False
         """The server reported a version as expired, and no watch has succeeded since."""
         self._next_action: Action = ListRequest(self._page_size, "", CACHED)
         self._health: WatchHealth | None = None
@@ -182,10 +182,10 @@ class Reflector:
         self._backoff.record_response()
         deleted = self._delete_unlisted_objects()
         self._resource_version = version
-        self._missed_since = None
-        self._stale_lists = 0
+        self._kind_absent_since = None
+        self._stale_list_count = 0
         self._page_size = self._page_size or limits.PAGE_OBJECTS
-        self._must_compare = False
+        self._must_check_resource_version = False
         self._request_watch()
         self.is_synced = True
         return [*deleted, InitialListDone(), *self._report_health(self._healthy_state())]
@@ -211,7 +211,7 @@ class Reflector:
         try:
             event = as_mapping(json.loads(line))
         except (ValueError, RecursionError):
-            self.skipped += 1  # the line may have been a change, so relist
+            self.skipped_object_count += 1  # the line may have been a change, so relist
             return self._relist_after_backoff(now)
         value = event.get("object")
         match event.get("type"):
@@ -225,7 +225,7 @@ class Reflector:
             case "ERROR":
                 return self.handle_failure(status_to_failure(value, f"watching {self._kind}"), now)
             case _:
-                self.skipped += 1
+                self.skipped_object_count += 1
                 return []
 
     def _handle_event(self, value: object, take: Callable[[object, list[Change]], object]) -> list[Change]:
@@ -245,10 +245,10 @@ class Reflector:
         key = key_of(value)
         version = resource_version_of(value)
         if key is None or not version or not isinstance(value, dict):
-            self.skipped += 1
+            self.skipped_object_count += 1
             return None
         if key not in self._resource_versions and len(self._resource_versions) >= limits.MAX_OBJECTS:
-            self.skipped += 1
+            self.skipped_object_count += 1
             return None
         if self._resource_versions.get(key) != version:
             self._resource_versions[key] = version
@@ -258,7 +258,7 @@ class Reflector:
     def _delete_object(self, value: object, changes: list[Change]) -> None:
         key = key_of(value)
         if key is None:
-            self.skipped += 1
+            self.skipped_object_count += 1
         elif self._resource_versions.pop(key, None) is not None:
             changes.append(ObjectDeleted(key))
 
@@ -268,7 +268,7 @@ class Reflector:
         self._opened_at = None
         lasted = 0.0 if opened is None else now - opened
         requested_s = self._next_action.timeout_s if isinstance(self._next_action, WatchRequest) else 0
-        self._must_compare = not self._had_event or lasted < requested_s
+        self._must_check_resource_version = not self._had_event or lasted < requested_s
         is_success = opened is not None and (self._had_event or lasted >= limits.STABLE_WATCH_S)
         if is_success:
             self._record_success()
@@ -291,7 +291,7 @@ class Reflector:
                 ApiFailure(f"listing {self._kind}", None, "the list has no resource version"), now
             )
         self._backoff.record_response()
-        self._must_compare = False
+        self._must_check_resource_version = False
         if _is_older(current, self._resource_version):
             self._relist()
             self._next_action = ListRequest(self._page_size, "")
@@ -304,7 +304,7 @@ class Reflector:
     def handle_failure(self, failure: ApiFailure, now: float) -> list[Change]:
         """Record that a request failed, or that a watch reported an error."""
         self._opened_at = None
-        self._must_compare = True
+        self._must_check_resource_version = True
         status = failure.status
         self._backoff.record_failure(status)
         if status == GONE:
@@ -330,8 +330,8 @@ class Reflector:
         """List again after HTTP 410 (resource version too old): immediately the first time, then with backoff."""
         if self._continue_token:
             self._count_pagination_failure()
-        is_first = bool(self._resource_version) and not self._was_outdated
-        self._was_outdated = True
+        is_first = bool(self._resource_version) and not self._has_version_expired
+        self._has_version_expired = True
         self._relist()
         self._had_event = False
         if is_first:
@@ -350,8 +350,8 @@ class Reflector:
         self._relist()
 
     def _count_pagination_failure(self) -> None:
-        self._stale_lists += 1
-        if self._stale_lists >= limits.MAX_STALE_PAGES:
+        self._stale_list_count += 1
+        if self._stale_list_count >= limits.MAX_STALE_PAGES:
             self._page_size = 0
 
     def _handle_oversized_response(self) -> None:
@@ -368,9 +368,9 @@ class Reflector:
         counts as uninstalled only after `DENIED_RETRY_S` of 404 responses. Otherwise a starting API server could make
         policies disappear.
         """
-        if self._missed_since is None:
-            self._missed_since = now
-        return not self._resource_versions or now - self._missed_since >= limits.DENIED_RETRY_S
+        if self._kind_absent_since is None:
+            self._kind_absent_since = now
+        return not self._resource_versions or now - self._kind_absent_since >= limits.DENIED_RETRY_S
 
     def _handle_missing_resource(self, now: float) -> list[Change]:
         deleted = self._delete_unlisted_objects()
@@ -393,7 +393,7 @@ class Reflector:
         return []
 
     def _relist(self) -> None:
-        self.relists += 1
+        self.relist_count += 1
         self._resource_version = ""
         self._continue_token = ""
         self._page_failures = 0
@@ -402,7 +402,7 @@ class Reflector:
     def _record_success(self) -> None:
         """Record a successful watch."""
         self._backoff.record_success()
-        self._was_outdated = False
+        self._has_version_expired = False
 
     def _back_off(self, now: float, at_least_s: float = 0.0) -> None:
         self._wait_until(now + self._backoff.delay_after_failure(at_least_s))
@@ -420,9 +420,9 @@ class Reflector:
 
     def _resume(self) -> None:
         if not self._resource_version:
-            is_first = not self.is_synced and not self.relists and not self._continue_token
+            is_first = not self.is_synced and not self.relist_count and not self._continue_token
             self._next_action = ListRequest(self._page_size, self._continue_token, CACHED if is_first else "")
-        elif self._must_compare:
+        elif self._must_check_resource_version:
             self._next_action = ResourceVersionCheck()
         else:
             self._request_watch()

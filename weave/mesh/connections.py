@@ -59,7 +59,7 @@ class Connections:
     def __init__(self, local_peer: PeerName) -> None:
         self._local_peer = local_peer
         self._connections_by_id: dict[int, MeshConnection] = {}
-        self.chosen: dict[PeerName, MeshConnection] = {}
+        self.active_by_peer: dict[PeerName, MeshConnection] = {}
         """The active connection to each peer: the oldest established connection."""
         self._duplicated_at: dict[PeerName, float] = {}
         """Peers with several connections, and when the newest of these connections was opened."""
@@ -172,7 +172,7 @@ class Connections:
 
     def links(self) -> tuple[LinkRecord, ...]:
         """Return the topology links to gossip: one for each connected peer, sorted."""
-        best = dict(self.chosen)
+        best = dict(self.active_by_peer)
         for connection in self._connections_by_id.values():
             best.setdefault(connection.peer, connection)
         ordered = sorted(best.items())
@@ -199,6 +199,6 @@ class Connections:
     def _select_active_connection(self, peer: PeerName) -> None:
         established = [other for other in self.to_peer(peer) if other.is_established]
         if established:
-            self.chosen[peer] = established[0]
+            self.active_by_peer[peer] = established[0]
         else:
-            self.chosen.pop(peer, None)
+            self.active_by_peer.pop(peer, None)

@@ -110,7 +110,7 @@ class MeshCore(MeshStatus):
         self._effects = effects
         self._rows: list[Change] = []
         self._relays = GossipRelays(local_peer.name, network, connections, sender, rng)
-        self._unicast = UnicastRouter(local_peer.name, network, connections, sender, effects, gossip.refused)
+        self._unicast = UnicastRouter(local_peer.name, network, connections, sender, effects, gossip.rejection_counts)
         self._membership = MeshMembership(
             network, connections, gossip, self._relays, effects, local_peer=local_peer.name, config=config, now=now
         )
@@ -167,11 +167,11 @@ class MeshCore(MeshStatus):
             self._timeout_due,
             self._sweep_due,
             self._membership.deadline(),
-            self._heartbeats.due,
-            self._sender.flush_due,
+            self._heartbeats.next_round_at,
+            self._sender.next_flush_at,
             self._planner.next_plan_at(),
             self._clones.deadline(self._now),
-            self._gossip.own_versions.bump_due,
+            self._gossip.own_versions.next_incarnation_bump_at,
         )
 
     def schedule_stale_gossip_sweep(self, due: float) -> None:
@@ -189,26 +189,28 @@ class MeshCore(MeshStatus):
             self._effects.append(ResumedFromSuspend())  # first, so that no component acts on stale state
         if now >= self._timeout_due:
             self._close_idle_connections()
-        if now >= self._membership.graph_due:
+        if now >= self._membership.graph_refresh_at:
             self._refresh_graph()
-        if now >= self._membership.links_due:
+        if now >= self._membership.links_publish_at:
             self._membership.publish_links(now)
-        if now >= self._heartbeats.due:
+        if now >= self._heartbeats.next_round_at:
             self._heartbeats.send_round(now)
         if now >= self._sweep_due:
             self._sweep_due = inf
             self._gossip.delete_stale_entries(self._relays.next_hops, now)
-        if now >= self._gossip.own_versions.bump_due and self._gossip.bump_incarnation(self._relays.next_hops, now):
+        if now >= self._gossip.own_versions.next_incarnation_bump_at and self._gossip.bump_incarnation(
+            self._relays.next_hops, now
+        ):
             self._effects.append(IncarnationBumped(self._gossip.own_versions.incarnation))
-        if now >= self._membership.forget_due:
+        if now >= self._membership.forget_check_at:
             self._clones.expire(now)
             self._membership.forget_unreachable(now)
-        if now >= self._membership.review_due:
+        if now >= self._membership.departed_peer_gc_at:
             self._membership.purge_departed_peers(now)
-        if now >= self._membership.discovery_due:
+        if now >= self._membership.discovery_refresh_at:
             self._planner.set_known_peers(self._membership.dialable_addresses(now), now)
             self._is_planning_due = True
-        if now >= self._sender.flush_due:
+        if now >= self._sender.next_flush_at:
             self._sender.flush_all(now)
         self._is_planning_due |= now >= self._planner.next_plan_at()
         self._effects += map(Dial, self._clones.due_suspect_addresses(now))
@@ -384,7 +386,7 @@ class MeshCore(MeshStatus):
     def write_ahead_rows(self, channel: str, key: bytes, value: bytes | None) -> list[Change]:
         """Return the state file rows that persist a gossip entry. The caller stores them before it calls `publish`."""
         self._gossip.check_publishable(channel, key, value)
-        entry = self._gossip.authors[channel].sign_unpublished(key, value)
+        entry = self._gossip.entry_writers[channel].sign_unpublished(key, value)
         return [rows.identity_row(self._local_peer.name, self._local_peer.identity), rows.entry_row(channel, entry)]
 
     def send(self, destination: PeerName, kind: str, payload: bytes, now: float) -> list[Effect]:
@@ -404,7 +406,7 @@ class MeshCore(MeshStatus):
 
     def count_rejection(self, reason: str) -> None:
         """Count rejected input from a peer, by reason. `MeshService` also calls this method."""
-        self._gossip.refused[reason] += 1
+        self._gossip.rejection_counts[reason] += 1
 
     # --- messages --------------------------------------------------------------------------------------------
 
@@ -462,7 +464,7 @@ class MeshCore(MeshStatus):
         if (
             not is_first or self._local_peer.name < connection.peer
         ):  # the peer with the lower name starts the first exchange
-            is_quiet = self._now - self._membership.reach_changed_at >= limits.QUIET_BEFORE_EXCHANGE_S
+            is_quiet = self._now - self._membership.reachability_changed_at >= limits.QUIET_BEFORE_EXCHANGE_S
             self._sender.send_all(
                 connection, self._gossip.compare_root_hashes(connection, is_first, is_quiet, self._now)
             )
@@ -514,7 +516,7 @@ class MeshCore(MeshStatus):
 
     def _collect_effects(self) -> list[Effect]:
         """Update the topology graph and the dial plan if they are due; return and clear the pending I/O actions."""
-        if self._membership.graph_due <= self._now:
+        if self._membership.graph_refresh_at <= self._now:
             self._refresh_graph()
         if self._is_planning_due:
             self._is_planning_due = False

@@ -29,7 +29,7 @@ class Heartbeats:
     def __init__(
         self, connections: Connections, gossip: Gossip, sender: GossipSender, rng: "Random", now: float
     ) -> None:
-        self.due = now + rng.uniform(0, limits.HEARTBEAT_INTERVAL_S)
+        self.next_round_at = now + rng.uniform(0, limits.HEARTBEAT_INTERVAL_S)
         """When the next round starts."""
         self._connections = connections
         self._gossip = gossip
@@ -37,11 +37,11 @@ class Heartbeats:
 
     def schedule_round_within(self, delay: float, now: float) -> None:
         """Start the next round of heartbeats within `delay` seconds."""
-        self.due = min(self.due, now + delay)
+        self.next_round_at = min(self.next_round_at, now + delay)
 
     def send_round(self, now: float) -> None:
         """Send one round of heartbeats, on the few uncongested connections that have waited longest for one."""
-        self.due = round(now + limits.HEARTBEAT_INTERVAL_S)  # aligned to a full second: see weave.clock
+        self.next_round_at = round(now + limits.HEARTBEAT_INTERVAL_S)  # aligned to a full second: see weave.clock
         count = max(limits.HEARTBEATS_PER_ROUND, ceil(len(self._connections) / limits.HEARTBEAT_ROUNDS))
         ready = [
             connection for connection in self._connections if not connection.is_congested

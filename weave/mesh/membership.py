@@ -36,9 +36,9 @@ class MeshMembership:
         config: MeshConfig,
         now: float,
     ) -> None:
-        self.graph_due = self.links_due = self.discovery_due = self.review_due = inf
-        self.forget_due = now + limits.FORGET_CHECK_S
-        self.reach_changed_at = -inf
+        self.graph_refresh_at = self.links_publish_at = self.discovery_refresh_at = self.departed_peer_gc_at = inf
+        self.forget_check_at = now + limits.FORGET_CHECK_S
+        self.reachability_changed_at = -inf
         """When a peer last became reachable or unreachable."""
         self._network = network
         self._connections = connections
@@ -60,7 +60,13 @@ class MeshMembership:
 
     def deadline(self) -> float:
         """Return the next timer deadline: graph refresh, link publication, peer discovery or peer expiry."""
-        return min(self.graph_due, self.links_due, self.discovery_due, self.forget_due, self.review_due)
+        return min(
+            self.graph_refresh_at,
+            self.links_publish_at,
+            self.discovery_refresh_at,
+            self.forget_check_at,
+            self.departed_peer_gc_at,
+        )
 
     # --- this peer -------------------------------------------------------------------------------------------
 
@@ -74,17 +80,17 @@ class MeshMembership:
     def links_changed(self, now: float) -> None:
         """Update this peer's links in the topology graph immediately, and schedule gossiping them to other peers."""
         self._network.set_own_links(self._connections.links())
-        if self.links_due == inf:
-            self.links_due = max(now + limits.LINKS_DELAY_S, self._links_done_at + limits.LINKS_INTERVAL_S)
+        if self.links_publish_at == inf:
+            self.links_publish_at = max(now + limits.LINKS_DELAY_S, self._links_done_at + limits.LINKS_INTERVAL_S)
         self._topology_changed(now)
 
     def publish_links(self, now: float) -> None:
         """Gossip the list of this peer's control connections in the topology channel."""
-        self.links_due = inf
+        self.links_publish_at = inf
         self._links_done_at = now
         links = self._connections.links()
         if len(links) > limits.MAX_LINKS:
-            self._gossip.refused["more connections than we can tell others of"] += 1
+            self._gossip.rejection_counts["more connections than we can tell others of"] += 1
         value = topology.encode_links(links)
         self._gossip.publish(topology.CHANNEL, topology.LINKS_KEY, value, self._relays.next_hops, now)
 
@@ -95,17 +101,17 @@ class MeshMembership:
         if channel != topology.CHANNEL:
             self._effects.append(ChannelChanged(channel, tuple(changes)))
             return
-        self._gossip.refused.update(self._network.apply(changes))
+        self._gossip.rejection_counts.update(self._network.apply(changes))
         self._topology_changed(now)
 
     def refresh(self, now: float) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
-        self.graph_due = inf
+        self.graph_refresh_at = inf
         self._graph_done_at = now
         reach = self._network.refresh()
         self._relays.graph_changed(reach, now)
         if reach.now_reachable or reach.now_unreachable:
-            self.reach_changed_at = now
+            self.reachability_changed_at = now
             self._exclude_from_anti_entropy(self._excluded_peers - self._network.reachable)
             self._unreachable_peers.remove(reach.now_reachable)
             self._unreachable_peers.add(reach.now_unreachable, now)
@@ -118,7 +124,7 @@ class MeshMembership:
 
     def dialable_addresses(self, now: float) -> Addresses:
         """Return the addresses at which the reachable peers may be dialled."""
-        self.discovery_due = inf
+        self.discovery_refresh_at = inf
         self._discovery_done_at = now
         return self._network.dialable_addresses(self._gossip.root_hash_of(topology.CHANNEL))
 
@@ -128,7 +134,7 @@ class MeshMembership:
 
     def forget_unreachable(self, now: float) -> None:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
-        self.forget_due = now + limits.FORGET_CHECK_S
+        self.forget_check_at = now + limits.FORGET_CHECK_S
         self._unreachable_peers.add(self._gossip.peers_with_expirable_state() - self._network.reachable, now)
         self._unreachable_peers.remove(self._retained_peers)
         self.purge_departed_peers(now)
@@ -143,7 +149,7 @@ class MeshMembership:
 
     def purge_departed_peers(self, now: float) -> None:
         """Exclude departed peers from anti-entropy, and delete their durable entries when these are due."""
-        self.review_due = inf
+        self.departed_peer_gc_at = inf
         present = self._network.reachable.union(connection.peer for connection in self._connections)
         departed = self._departed_peers
         if self._supports_departed_gc(self._local_peer):
@@ -164,7 +170,7 @@ class MeshMembership:
         self._gossip.set_replicated_owners(self._network.reachable, departed)
 
     def _schedule_departed_peer_gc(self, now: float) -> None:
-        self.review_due = min(self.review_due, now + limits.DEPARTURE_REVIEW_DELAY_S)
+        self.departed_peer_gc_at = min(self.departed_peer_gc_at, now + limits.DEPARTURE_REVIEW_DELAY_S)
 
     def _emit_entry_removals(self, removed: EntryRemovalResult, now: float) -> None:
         for channel, changes in removed.changes.items():
@@ -180,8 +186,8 @@ class MeshMembership:
             self._effects.append(PeersChanged(forgotten=tuple(names)))
 
     def _topology_changed(self, now: float) -> None:
-        if self.graph_due == inf and self._network.is_stale:
-            self.graph_due = max(now, self._graph_done_at + limits.GRAPH_INTERVAL_S)
+        if self.graph_refresh_at == inf and self._network.is_stale:
+            self.graph_refresh_at = max(now, self._graph_done_at + limits.GRAPH_INTERVAL_S)
         self._schedule_discovery(now)
 
     def _record_unreachable_since(self, lost: Iterable[PeerName], now: float) -> None:
@@ -189,8 +195,8 @@ class MeshMembership:
         self.unreachable_since = dict([*earlier, *((name, now) for name in sorted(lost))][-limits.MAX_OWNERS :])
 
     def _schedule_discovery(self, now: float) -> None:
-        if self.discovery_due == inf and self._discovery:
-            self.discovery_due = max(now, self._discovery_done_at + limits.DISCOVERY_INTERVAL_S)
+        if self.discovery_refresh_at == inf and self._discovery:
+            self.discovery_refresh_at = max(now, self._discovery_done_at + limits.DISCOVERY_INTERVAL_S)
 
 
 class UnreachablePeers:

@@ -44,7 +44,7 @@ class MeshStatus:
     @property
     def rejection_counts(self) -> Counter[str]:
         """Return how many messages and gossip entries were rejected or dropped, by reason."""
-        return self._gossip.refused
+        return self._gossip.rejection_counts
 
     def reachable_peers(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""

@@ -511,13 +511,13 @@ class Datapath:
         """Return all counters, by the names of their metrics."""
         actual = self._overlay.table.cached_entries
         return {
-            "attached_total": self._veth_pairs.created,
-            "detached_total": self._veth_pairs.removed,
+            "attached_total": self._veth_pairs.created_count,
+            "detached_total": self._veth_pairs.removed_count,
             "netlink_messages_total": self._netlink.sent,
             "netlink_refused_total": self._netlink.refused,
-            "forwarding_resyncs_total": self._overlay.resyncs,
-            "device_steps_total": self._overlay.device_steps,
-            "firewall_changes_total": self._overlay.firewall.table.changes,
+            "forwarding_resyncs_total": self._overlay.resync_count,
+            "device_steps_total": self._overlay.device_change_count,
+            "firewall_changes_total": self._overlay.firewall.table.transaction_count,
             "guard_dropped_total": self._nftables.packet_count(GUARD),
             "source_guard_dropped_total": self._nftables.packet_count(PORTS),
             "remote_endpoints": len(actual.vtep_by_mac),

@@ -84,7 +84,9 @@ class DriftMonitor:
     def subscribe(self) -> Iterator[None]:
         """Subscribe to the kernel's notifications for the duration of the `with` block."""
         with (
-            run_in_netns(self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)) as self._rtnetlink_socket,
+            run_in_netns(
+                self._nftables.namespace, partial(listen, NETLINK_ROUTE, _ROUTE_GROUPS)
+            ) as self._rtnetlink_socket,
             self._nftables.subscribe(self._on_ruleset_change),
         ):
             yield

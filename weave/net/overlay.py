@@ -104,12 +104,12 @@ class Overlay:
         repairs: DriftRepairLog,
         firewall: WeaveFirewallTables,
     ) -> None:
-        self.local = NO_LOCAL
+        self.local_entries = NO_LOCAL
         self.mtu = mtu
         self.bridge = 0
         """Index of the bridge."""
-        self.resyncs = 0
-        self.device_steps = 0
+        self.resync_count = 0
+        self.device_change_count = 0
         self.firewall = firewall
         self.table = ForwardingTable(netlink)
         self.snooping = MulticastSnooping(netlink, namespace)
@@ -163,9 +163,9 @@ class Overlay:
         """
         async with self._lock:
             cached = None if self._is_entry_cache_stale else self.table.cached_entries
-            steps = self.device_steps
+            steps = self.device_change_count
             self._reconcile_devices()
-            if self.device_steps != steps:
+            if self.device_change_count != steps:
                 self._repair_log.record(
                     "bridge",
                     "another program changed the bridge or one of its tunnel devices; the router restored them",
@@ -244,7 +244,9 @@ class Overlay:
         async with self._lock:
             needed = set(map(_tunnel_ip_version, self._remotes)) | {address.version for address in accepted}
             self._underlay_ip_versions = needed | {
-                version for version in self._underlay_ip_versions if self._config.tunnel_device_names[version] not in self._device_errors
+                version
+                for version in self._underlay_ip_versions
+                if self._config.tunnel_device_names[version] not in self._device_errors
             }
             if self._device_errors or needed - self._tunnels.keys():
                 self._reconcile_devices()
@@ -291,7 +293,7 @@ class Overlay:
 
         Each call of `take_changes` returns the container MACs and IPs that may have changed since the last call.
         """
-        self.local = local
+        self.local_entries = local
         async with self._lock:
             self._desired_forwarding.set_local_entries(local, *take_changes())
             await self._program_forwarding_entries()
@@ -317,7 +319,7 @@ class Overlay:
     async def preserve_client_ips(self, local: frozenset[IPAddress] | None) -> None:
         """Stop masquerading external clients' packets to the containers in `local`; None restores the masquerading."""
         async with self._lock:
-            self.firewall.local = local
+            self.firewall.source_preserving_ips = local
             await self.firewall.table.apply()
 
     async def wipe(self) -> None:
@@ -339,7 +341,7 @@ class Overlay:
         desired = devices.desired_devices(self._config, self.mtu, self._underlay_ip_versions, ipv6=ipv6)
         result = devices.reconcile_devices(desired, self._netlink, self._namespace)
         if result.change_count:
-            self.device_steps += result.change_count
+            self.device_change_count += result.change_count
             log.info(
                 "devices set up", extra=fields(bridge=self._config.bridge, steps=result.change_count, mtu=self.mtu)
             )
@@ -387,7 +389,7 @@ class Overlay:
                 if attempt > 1:
                     self._reconcile_devices()
                 if self._is_entry_cache_stale:
-                    self.resyncs += 1
+                    self.resync_count += 1
                     await self._refresh_entry_cache()
                     self._detect_entry_drift(cached)
                 await self._apply_change(await self._plan_entries())
@@ -442,7 +444,7 @@ class Overlay:
         for _ in self.table.apply(change):
             await trio.lowlevel.checkpoint()
         self._is_entry_cache_stale = False
-        if moved and self.local.neighbours:
+        if moved and self.local_entries.neighbours:
             await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
 
     def _gratuitous_arp_nd_frames(self, change: ForwardingChange) -> list[bytes]:
@@ -454,7 +456,7 @@ class Overlay:
         frames = [
             gratuitous_frame(mac, ip)
             for ip, mac in change.neighbours
-            if known.get(ip, self._macs_of_removed_ips.pop(ip, mac)) != mac and ip not in self.local.neighbours
+            if known.get(ip, self._macs_of_removed_ips.pop(ip, mac)) != mac and ip not in self.local_entries.neighbours
         ]
         self._macs_of_removed_ips.update(change.stale_neighbours)
         while len(self._macs_of_removed_ips) > limits.MAX_REMOVED_NEIGHBOURS:

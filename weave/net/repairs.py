@@ -31,7 +31,9 @@ class DriftRepairLog:
     def record(self, subject: str, text: str, now: float) -> None:
         """Record a repair of kernel state, replacing any older repair with the same text."""
         if self.is_started:
-            self._recent_repairs = deque((repair for repair in self._recent_repairs if repair.text != text), maxlen=MAX_REPAIRS)
+            self._recent_repairs = deque(
+                (repair for repair in self._recent_repairs if repair.text != text), maxlen=MAX_REPAIRS
+            )
             self._recent_repairs.append(DriftRepair(now, subject, text))
 
     def recent(self, now: float) -> list[DriftRepair]:

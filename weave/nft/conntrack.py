@@ -84,7 +84,7 @@ class ConntrackCleaner(Generic[Rule]):
         `stale_test` gets the recently removed rules. It returns the test for the table as it is loaded now, or None if
         no entry can be stale.
         """
-        self._stale_test = stale_test
+        self._build_stale_filter = stale_test
         self._removed_rules: dict[Rule, float] = {}
         """Each removed rule, with the time until which the scans delete its entries."""
         self._is_due = False
@@ -108,5 +108,5 @@ class ConntrackCleaner(Generic[Rule]):
     async def _scan(self) -> None:
         now = trio.current_time()
         self._removed_rules = {rule: until for rule, until in self._removed_rules.items() if now < until}
-        if self._is_due and (test := self._stale_test(frozenset(self._removed_rules))) is not None:
+        if self._is_due and (test := self._build_stale_filter(frozenset(self._removed_rules))) is not None:
             await trio.to_thread.run_sync(delete_stale_on_host, test, abandon_on_cancel=True)

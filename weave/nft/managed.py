@@ -78,8 +78,8 @@ class ManagedTable:
         self.on_diverged = Hook[[]]()
         """Called as soon as the kernel may lack the desired state: after a foreign change, or after a failed load."""
         self._conntrack = conntrack
-        self._restored_first: list[Callable[[], Awaitable[None]]] = []
-        self.changes = 0
+        self._restore_dependencies: list[Callable[[], Awaitable[None]]] = []
+        self.transaction_count = 0
         """The number of transactions so far."""
         self._names = tuple(tables)
         self._desired_tables = desired
@@ -106,7 +106,7 @@ class ManagedTable:
 
     def add_restore_dependency(self, other: "ManagedTable") -> None:
         """After `nft flush ruleset`, restore `other` before these tables, so that no packet bypasses its drop rules."""
-        self._restored_first.append(other.apply)
+        self._restore_dependencies.append(other.apply)
 
     def trigger(self) -> None:
         """Trigger a reconcile, because the desired state has changed."""
@@ -150,7 +150,7 @@ class ManagedTable:
             self._updates_to_replay.append(transaction)
         try:
             self.nft_client.transact(transaction, f"change elements of the nftables table {self._table_names}")
-            self.changes += 1
+            self.transaction_count += 1
         except NetlinkFailure as exc:
             if self._updates_to_replay is None:
                 self._loaded_tables.clear()
@@ -187,7 +187,7 @@ class ManagedTable:
 
     async def _reconcile(self) -> None:
         self.nft_client.poll()
-        for restore in self._restored_first if self._drifted_tables else ():
+        for restore in self._restore_dependencies if self._drifted_tables else ():
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await restore()
         described = self._desired_tables()
@@ -332,6 +332,6 @@ class ManagedTable:
 
     async def _run_transaction(self, text: str) -> None:
         await self.nft_client.load(text, f"load the nftables table {self._table_names}", self._failure_advice)
-        self.changes += 1
+        self.transaction_count += 1
         if self._conntrack is not None:
             self._conntrack.trigger()

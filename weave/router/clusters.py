@@ -108,7 +108,7 @@ def remote_cluster_container_ips(router: Controllers) -> list[IPAddress]:
     reachable = router.linked.live_peers()
     return [
         address.ip
-        for endpoint in router.link_manager.joined_table.endpoints()
+        for endpoint in router.link_manager.joined_endpoint_table.endpoints()
         if endpoint.peer in reachable
         for address in endpoint.addresses
     ]
@@ -177,7 +177,7 @@ def _build_clusters_controller(
         settings.network_range,
         settings.cluster_peer,
         ClusterDependencies(
-            local_peer=router.me,
+            local_peer=router.local_peer,
             mesh=router.mesh,
             inter_cluster=router.inter_cluster,
             store=router.disk,
@@ -186,7 +186,7 @@ def _build_clusters_controller(
             routes=routes,
             network_name_of=networks.network_of,
             imports=ImportTargets(
-                links.joined_table, router.record_store, router.multicast.entries_changed, endpoints_changed
+                links.joined_endpoint_table, router.record_store, router.multicast.entries_changed, endpoints_changed
             ),
             find_overlapping_routes=router.datapath.overlapping_routes,
             peers_with_link_down=lambda: _peers_without_link(router),
@@ -205,7 +205,9 @@ def _build_clusters_controller(
 def _build_clusterset_ips(router: Controllers) -> "ClusterSetIps":
     from weave.features.exports.addresses import ClusterSetIps
 
-    return ClusterSetIps(router.mesh, router.me, router.disk, router.address_manager, router.remote_addresses_changed)
+    return ClusterSetIps(
+        router.mesh, router.local_peer, router.disk, router.address_manager, router.remote_addresses_changed
+    )
 
 
 def _build_service_exports(
@@ -216,14 +218,14 @@ def _build_service_exports(
     assert router.inter_cluster is not None
     exports = Exports(
         ExportDependencies(
-            local_peer=router.me,
+            local_peer=router.local_peer,
             cluster=clusters.state.local,
             default_subnets=router.settings.ipalloc_default_subnet,
             inter_cluster=router.inter_cluster,
             store=router.disk,
             record_store=router.record_store,
             clusters_by_peer=clusters.clusters_by_peer,
-            joined_clusters=lambda: clusters.state.joined,
+            joined_clusters=lambda: clusters.state.joined_clusters,
             reachable_peers=router.linked.live_peers,
             container_addresses=lambda: [
                 address.ip for endpoint in router.endpoint_publisher.local_endpoints() for address in endpoint.addresses

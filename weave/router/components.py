@@ -70,7 +70,9 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
         router.services.component,
         router.egress.component,
         None if router.bgp is None else router.bgp.component,
-        Component(name="weave-ipam leases", recover=router.leases.recover, tasks=(router.leases.collector.run,)),
+        Component(
+            name="weave-ipam leases", recover=router.leases.recover, tasks=(router.leases.garbage_collector.run,)
+        ),
         router.secondary_interfaces.component,
         router.pods.component,
         router.ports.component,
@@ -79,7 +81,7 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
         router.clusters.name_controller.component,
         router.link_manager.component,
         *router.clusters.cleanup_components,
-        Component(name="proof of plain VXLAN", tasks=(router.prober.run,), capabilities={PROVES: True}),
+        Component(name="proof of plain VXLAN", tasks=(router.vxlan_prober.run,), capabilities={PROVES: True}),
         router.direct_routing_component,
         router.multicast.component,
         router.sleeve_component,

@@ -36,7 +36,7 @@ class RouterControl:
     def __init__(self, components: RouterFeatures, on_stop: StopCallback) -> None:
         self.components = components
         self._on_stop = on_stop
-        self._storing_targets = trio.Lock()
+        self._dial_targets_lock = trio.Lock()
         """Stores changes to targets in the order of the requests."""
 
     # -- reports --------------------------------------------------------------------------------------------------
@@ -59,7 +59,7 @@ class RouterControl:
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:
         """Add or replace the connection targets (peer addresses to dial), and persist the list."""
         self.components.mesh.connect(targets, replace=replace)
-        async with self._storing_targets:
+        async with self._dial_targets_lock:
             await persist_peer_targets(
                 self.components.disk, targets, (), port=self.components.settings.port, replace=replace
             )
@@ -71,7 +71,7 @@ class RouterControl:
         self.components.mesh.forget(targets)
         if self.components.inter_cluster is not None:
             self.components.inter_cluster.forget(targets)
-        async with self._storing_targets:
+        async with self._dial_targets_lock:
             await persist_peer_targets(self.components.disk, (), targets, port=self.components.settings.port)
         await self.components.persister.reconciler.reconcile_now()  # deletes the stored discovered peers
 
@@ -118,7 +118,7 @@ class RouterControl:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
         if self.components.mesh.core.has_clone():
             raise Conflict(
-                f"another machine runs with the key of this peer ({self.components.me}) and allocates the same "
+                f"another machine runs with the key of this peer ({self.components.local_peer}) and allocates the same "
                 "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "
                 "router without a handover"
             )

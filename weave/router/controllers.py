@@ -205,13 +205,13 @@ class Controllers:
         prober: VxlanProber,
     ) -> None:
         self.settings = settings
-        self.me = state.identity.public.name
+        self.local_peer = state.identity.public.name
         self.uid = secrets.randbits(UID_BITS)
-        self.targets = [*settings.peers, *state.dial_targets]
+        self.dial_targets = [*settings.peers, *state.dial_targets]
         self.disk = MonitoredStore(store)
         self.datapath = datapath
-        self.secure = secure
-        self.prober = prober
+        self.secure_links = secure
+        self.vxlan_prober = prober
         self.persister = BackgroundWriter(self.disk)
         self.registry = ComponentRegistry()
         self._build_mesh(state, psks)
@@ -223,8 +223,8 @@ class Controllers:
 
     def _build_mesh(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
         settings = self.settings
-        build_core = partial(mesh_core, settings, state, self.uid, self.datapath, self.secure)
-        self.revocation_gate = _build_revocation_gate(self.me, settings.passwords, psks)
+        build_core = partial(mesh_core, settings, state, self.uid, self.datapath, self.secure_links)
+        self.revocation_gate = _build_revocation_gate(self.local_peer, settings.passwords, psks)
         self.mesh = MeshService(
             state.identity,
             build_core(),
@@ -243,10 +243,12 @@ class Controllers:
         )
         self.linked = MultiClusterMeshView(self.mesh)
         self.expects_peers = (
-            bool(self.targets) or self.mesh.core.has_stored_peers() or isinstance(settings.ipalloc_init, RejoinMode)
+            bool(self.dial_targets)
+            or self.mesh.core.has_stored_peers()
+            or isinstance(settings.ipalloc_init, RejoinMode)
         )
         self.synced = InitialGossipSync(
-            self.me, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_syncing
+            self.local_peer, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_syncing
         )
 
     def _build_ipam(self, state: LocalPeerState) -> None:
@@ -257,7 +259,7 @@ class Controllers:
             if not ranges
             else Allocators.for_ranges(
                 dict(zip(ranges, settings.ipalloc_default_subnet, strict=True)),
-                me=self.me,
+                me=self.local_peer,
                 init=settings.ipalloc_init,
                 store=self.disk,
                 publish=partial(self.mesh.publish, IPAM_CHANNEL),
@@ -271,7 +273,7 @@ class Controllers:
         settings = self.settings
         datapath = self.datapath
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))
-        self.multicast = MulticastController(self.me, self.mesh, datapath)
+        self.multicast = MulticastController(self.local_peer, self.mesh, datapath)
         self.link_manager = LinkManager(
             settings,
             self.linked,
@@ -279,8 +281,8 @@ class Controllers:
             self.sleeve,
             link_capabilities(settings),
             self.multicast,
-            self.prober,
-            self.secure,
+            self.vxlan_prober,
+            self.secure_links,
             self._build_direct_paths(),
         )
 
@@ -292,7 +294,7 @@ class Controllers:
             None
             if settings.no_dns
             else RecordStore(
-                me=self.me,
+                me=self.local_peer,
                 domain=settings.dns_domain,
                 ranges=ranges,
                 ttl=settings.dns_ttl,
@@ -305,7 +307,7 @@ class Controllers:
             store=self.disk,
             mesh=self.mesh,
             record_store=self.record_store,
-            local_peer=self.me,
+            local_peer=self.local_peer,
             removed=DnsNameTombstones(settings.socket),
             is_restored=state.is_restored_or_copied,
         )
@@ -314,7 +316,12 @@ class Controllers:
             None
             if self.record_store is None
             else DnsServerController(
-                settings, self.record_store, self.mesh, self.me, self.link_manager.reachable_endpoints, self.synced
+                settings,
+                self.record_store,
+                self.mesh,
+                self.local_peer,
+                self.link_manager.reachable_endpoints,
+                self.synced,
             )
         )
         if self.record_store is not None:
@@ -331,7 +338,7 @@ class Controllers:
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
-        self.endpoint_publisher = EndpointPublisher(self.mesh, self.me)
+        self.endpoint_publisher = EndpointPublisher(self.mesh, self.local_peer)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         self.exposure = HostExposure(
             store=self.disk,
@@ -363,7 +370,7 @@ class Controllers:
             impact="--no-masq-local is not applied to new containers",
             debounce_s=MASQUERADE_DEBOUNCE_S,
         )
-        self._endpoint_rows = EndpointRowCache(self.me)
+        self._endpoint_rows = EndpointRowCache(self.local_peer)
 
     def all_endpoints(self) -> list[EndpointReport]:
         """Return the status report's rows for the container interfaces of all hosts."""
@@ -423,7 +430,7 @@ class Controllers:
 
     def start_mesh(self) -> None:
         """Dial the configured peers. The components for the mesh and IPAM must be running."""
-        self.mesh.connect(self.targets)
+        self.mesh.connect(self.dial_targets)
         if self.ipam is not None and not self.expects_peers:
             self.ipam.assume_standalone()
 
@@ -444,10 +451,12 @@ class Controllers:
     @property
     def encryption_component(self) -> Component | None:
         """Return the key exchange of the encrypted kernel tunnels, if this host has any."""
-        if self.secure is None:
+        if self.secure_links is None:
             return None
         return Component(
-            name="encrypted links", message_handlers={KEYS_KIND: self.secure.handle_message}, tasks=(self.secure.run,)
+            name="encrypted links",
+            message_handlers={KEYS_KIND: self.secure_links.handle_message},
+            tasks=(self.secure_links.run,),
         )
 
     @property
@@ -465,7 +474,7 @@ class Controllers:
         return Component(
             name="containers",
             recover=self.containers.recovery.recover,
-            tasks=(self.containers.collector.run, self.containers.recovery.claim_orphaned_addresses),
+            tasks=(self.containers.garbage_collector.run, self.containers.recovery.claim_orphaned_addresses),
             channel_handlers={endpoints.CHANNEL: self._endpoints_changed},
             warnings=self.containers.recovery.warnings,
             findings=self.containers.findings,
@@ -477,9 +486,9 @@ class Controllers:
 
         If direct links are disabled, the returned component only removes their stale rules.
         """
-        if self.link_manager.direct is None:
+        if self.link_manager.direct_routing is None:
             return Component(name="direct links", tasks=(self.datapath.remove_direct_links,))
-        return self.link_manager.direct.component
+        return self.link_manager.direct_routing.component
 
     @property
     def sleeve_component(self) -> Component:
@@ -505,24 +514,24 @@ class Controllers:
         if self.inter_cluster is not None:
             self.inter_cluster.core.add_features({PROVES: True, PUBLISHES_GROUPS: True})
             self.inter_cluster.on_deliver.subscribe(self._deliver_inter_cluster_message)
-        if self.secure is not None:
-            self.secure.on_send.subscribe(self._send_key_exchange)
-            self.secure.on_changed.subscribe(self.link_manager.peers_changed)
+        if self.secure_links is not None:
+            self.secure_links.on_send.subscribe(self._send_key_exchange)
+            self.secure_links.on_changed.subscribe(self.link_manager.peers_changed)
         if self.name_servers is not None:
             self.exposure.on_addresses.subscribe(self.name_servers.set_bridge_addresses)
         self.link_manager.on_links.subscribe(self.peers_changed)
         self.multicast.on_changed.subscribe(self.link_manager.peers_changed)
-        self.prober.on_changed.subscribe(self.link_manager.peers_changed)
+        self.vxlan_prober.on_changed.subscribe(self.link_manager.peers_changed)
         self.sleeve.on_change.subscribe(self.link_manager.peers_changed)
-        if self.link_manager.direct is not None:
-            self.link_manager.direct.links.on_changed.subscribe(self.endpoint_watch.advance)
+        if self.link_manager.direct_routing is not None:
+            self.link_manager.direct_routing.links.on_changed.subscribe(self.endpoint_watch.advance)
 
     def _local_endpoints_changed(self) -> None:
         self.endpoint_watch.advance()
         if self.settings.no_masq_local:
             self._masquerade_exemptions.trigger()
-        if self.link_manager.direct is not None:
-            self.link_manager.direct.links.check()
+        if self.link_manager.direct_routing is not None:
+            self.link_manager.direct_routing.links.check()
 
     def _endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
         self.announced.entries_changed(changes)
@@ -572,7 +581,7 @@ class Controllers:
 
     def _deliver_inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
         """Deliver another cluster's message only if it exchanges keys, requests a standby relay or counts probes."""
-        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined:
+        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined_peers:
             self.registry.dispatch_message(kind, source, payload)
 
     def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:

@@ -80,14 +80,14 @@ class RouterFeatures(Controllers):
         self._build_monitoring()
         self._build_policy_features()
         self.revocations = self._build_revocations()
-        self._name_rows = DnsRecordRowCache()
+        self._dns_record_rows = DnsRecordRowCache()
         self.ready = False
         self._subscribe_features()
 
     def _build_networks(self, state: LocalPeerState) -> None:
         settings = self.settings
         self.mirrored_disk = MirroredStore(self.disk, settings.socket, is_outdated=state.may_be_outdated)
-        registry = NetworkRegistry(self.mirrored_disk, self.mesh, self.me)
+        registry = NetworkRegistry(self.mirrored_disk, self.mesh, self.local_peer)
         isolation = NetworkIsolation(
             registry,
             self.containers,
@@ -115,7 +115,7 @@ class RouterFeatures(Controllers):
         self.vips = VipFeature(
             settings,
             self.mesh,
-            self.me,
+            self.local_peer,
             self.disk,
             self.exposure,
             self.synced,
@@ -127,7 +127,7 @@ class RouterFeatures(Controllers):
         self.services = ServiceController(
             settings,
             mesh=self.mesh,
-            me=self.me,
+            me=self.local_peer,
             store=self.disk,
             synced=self.synced,
             datapath=datapath,
@@ -144,7 +144,7 @@ class RouterFeatures(Controllers):
         self.egress = Egress(
             settings,
             mesh=self.mesh,
-            me=self.me,
+            me=self.local_peer,
             store=self.disk,
             synced=self.synced,
             datapath=datapath,
@@ -204,9 +204,9 @@ class RouterFeatures(Controllers):
         self.policy_changes = PolicyRollbackController(journal_file(settings.database))
         self.hosts = HostAddressController(
             self.mesh,
-            self.me,
+            self.local_peer,
             settings.bridge,
-            targets=self.targets,
+            targets=self.dial_targets,
             store=self.disk,
             persister=self.persister,
             synced=self.synced,
@@ -258,12 +258,14 @@ class RouterFeatures(Controllers):
         return BgpSpeaker(
             self.settings.bgp_peers,
             self.settings.bgp_asn,
-            self.me,
+            self.local_peer,
             routes=sources.prefixes_to_advertise,
             host_addresses=self.datapath.addresses_by_stability,
             rng=SystemRandom(),
             ready=sources.wait_until_ready,
-            anycast=AnycastAddressTracker(self.mesh, self.me, self.vips.controller.handover.exchange_conntrack_entries),
+            anycast=AnycastAddressTracker(
+                self.mesh, self.local_peer, self.vips.controller.handover.exchange_conntrack_entries
+            ),
         )
 
     def _build_revocations(self) -> "RevocationController | None":
@@ -276,7 +278,7 @@ class RouterFeatures(Controllers):
         )
 
         return RevocationController(
-            self.me,
+            self.local_peer,
             self.revocation_gate,
             [self.mesh, *filter(None, [self.inter_cluster])],
             self.mirrored_disk,
@@ -297,7 +299,7 @@ class RouterFeatures(Controllers):
         return build_docker_service(
             api_socket,
             self.settings,
-            local_peer=self.me,
+            local_peer=self.local_peer,
             store=self.disk,
             datapath=self.datapath,
             address_manager=self.address_manager,
@@ -362,4 +364,4 @@ class RouterFeatures(Controllers):
 
     def report(self) -> Report:
         """Return the router's status report."""
-        return status_report(self, self._name_rows)
+        return status_report(self, self._dns_record_rows)

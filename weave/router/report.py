@@ -85,7 +85,11 @@ def router_report(
         "UnicastRoutes": [{"Dest": route.destination, "Via": route.via} for route in core.unicast_routes()],
         "BroadcastRoutes": [{"Source": route.source, "Via": list(route.via)} for route in core.broadcast_routes()],
         "Refused": dict(
-            sorted((core.rejection_counts + link_manager.refused + mesh.handshake_failures + Counter(refused)).items())
+            sorted(
+                (
+                    core.rejection_counts + link_manager.rejection_counts + mesh.handshake_failures + Counter(refused)
+                ).items()
+            )
         ),
         "Warnings": [finding.text for finding in findings],
         "Findings": [*map(finding_to_json, findings)],

@@ -301,7 +301,9 @@ class Router:
                     await components.registry.leave()
                 if self._wipes_on_stop and components.bgp is not None:
                     await components.bgp.withdraw_all_routes()
-                if self._wipes_on_stop and not components.mesh.core.has_clone():  # the clone still needs this peer's entries
+                if (
+                    self._wipes_on_stop and not components.mesh.core.has_clone()
+                ):  # the clone still needs this peer's entries
                     await components.mesh.withdraw_entries()
                 nursery.cancel_scope.cancel()
             if self._wipes_on_stop:

@@ -18,7 +18,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
     now = trio.current_time()
     nicknames = router.mesh.core.nicknames()
     mtu = router.datapath.mtu
-    tunnels = {} if router.secure is None else router.secure.tunnel_qualities()
+    tunnels = {} if router.secure_links is None else router.secure_links.tunnel_qualities()
     rings = [] if router.ipam is None else [report.ipam_report(view) for view in router.ipam.views()]
     return {
         "Ready": router.ready,
@@ -27,7 +27,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
             router.settings,
             router.mesh,
             router.link_manager,
-            name=router.me,
+            name=router.local_peer,
             uid=router.uid,
             mtu=mtu,
             refused=router.registry.rejected_message_counts(),

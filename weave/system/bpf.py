@@ -109,7 +109,9 @@ class RingReader:
         self._size = size
         self._consumer_page = mmap.mmap(ring.descriptor, mmap.PAGESIZE)
         # The kernel maps the data twice in a row, so no record wraps around.
-        self._producer_pages = mmap.mmap(ring.descriptor, mmap.PAGESIZE + 2 * size, prot=mmap.PROT_READ, offset=mmap.PAGESIZE)
+        self._producer_pages = mmap.mmap(
+            ring.descriptor, mmap.PAGESIZE + 2 * size, prot=mmap.PROT_READ, offset=mmap.PAGESIZE
+        )
 
     def close(self) -> None:
         """Unmap the ring buffer."""
@@ -119,7 +121,10 @@ class RingReader:
     def read_records(self) -> list[bytes]:
         """Remove and return the records in the ring buffer, up to the first record that is still being written."""
         records = []
-        with memoryview(self._consumer_page).cast("Q") as consumer, memoryview(self._producer_pages).cast("Q") as producer:
+        with (
+            memoryview(self._consumer_page).cast("Q") as consumer,
+            memoryview(self._producer_pages).cast("Q") as producer,
+        ):
             position = consumer[0]
             end = producer[0]
             while position < end:

@@ -54,7 +54,7 @@ def check(core: IpamCore) -> None:
     view = core.view()
     if core.ownership is not None:
         assert sum(range_.size for range_ in view.ranges) == RANGE.num_addresses
-        assert core.space.free.total <= core.space.owned.total
+        assert core.space.free_space.total <= core.space.owned_space.total
 
 
 def founded() -> IpamCore:

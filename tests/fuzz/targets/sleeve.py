@@ -64,7 +64,7 @@ def _datagram(data: bytes) -> None:
         body = data[: -2 * TAG_BYTES]
         data = body + compute_auth_tag(tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
     core.handle_datagram(data, ADDRESS, 1.0)
-    assert core.relaying.handle_relayed(data, ADDRESS) is None, "no peer is authenticated yet"
+    assert core.relay_router.handle_relayed(data, ADDRESS) is None, "no peer is authenticated yet"
     answers = [effect.datagram for effect in core.effects if isinstance(effect, SendDatagram)]
     assert sum(map(len, answers)) <= len(data)
     assert len(core.receive_states) <= 1
@@ -94,8 +94,8 @@ def _fragments(data: bytes) -> None:
         counter, total, index, length = _FRAGMENT.unpack_from(data, at)
         unit = reassembly.add(counter, total, index, bytes(length), 0.0)
         assert unit is None or len(unit) <= total * 255
-        assert len(reassembly.partial) <= MAX_PARTIAL
-        assert sum(partial.length for partial in reassembly.partial.values()) <= MAX_PARTIAL_BYTES
+        assert len(reassembly.partial_batches) <= MAX_PARTIAL
+        assert sum(partial.length for partial in reassembly.partial_batches.values()) <= MAX_PARTIAL_BYTES
 
 
 def _seeds() -> list[bytes]:

@@ -75,7 +75,7 @@ async def test_foreign_change_is_repaired_once(owner: Owner, nursery: trio.Nurse
 
     await eventually(is_restored)
     await trio.sleep(0.5)
-    assert (owner.managed.changes, owner.managed.reconciler.passes) == (2, 2)
+    assert (owner.managed.transaction_count, owner.managed.reconciler.passes) == (2, 2)
 
 
 async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
@@ -88,7 +88,7 @@ async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
     owner.managed.update_elements(transaction([], [Element(NFPROTO_INET, "test", "ports", bytes([10, 2, 0, 1]))]))
     await trio.sleep(0.5)
     await owner.managed.apply(verify=True)
-    assert (owner.managed.changes, owner.managed.reconciler.passes) == (3, 3)
+    assert (owner.managed.transaction_count, owner.managed.reconciler.passes) == (3, 3)
 
 
 async def test_upgrade_and_restart_keep_dynamic_elements(owner: Owner) -> None:

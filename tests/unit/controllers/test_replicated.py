@@ -97,7 +97,7 @@ async def test_writer_and_reader_reject_the_same_value() -> None:
     with pytest.raises(LocalError, match="the value is invalid"):
         await host.map.put("key", "invalid")
     host.map.receive([ChannelChange(OTHER, b"key", b"1 invalid"), ChannelChange(OTHER, b"\xff", b"1 a")])
-    assert (host.map.refused, host.published, host.notified) == (2, [], [])
+    assert (host.map.rejection_counts, host.published, host.notified) == (2, [], [])
     assert not (await host.restarted()).values.all_keys()
 
 

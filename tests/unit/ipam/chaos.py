@@ -221,7 +221,7 @@ class Chaos:
             if host.core is not None
             for addresses in host.core.owned().values()
             for address in addresses
-            if int(address.ip) in host.core.space.owned
+            if int(address.ip) in host.core.space.owned_space
         ]  # an old database may list what moved on, as a conflict
         usable = {address.ip for address in used} - {self.cluster.network[0], self.cluster.network[-1]}
         if len(usable) != 254 or len(used) != len({address.ip for address in used}):

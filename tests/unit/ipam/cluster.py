@@ -90,7 +90,7 @@ class Snapshot:
 
 def ring_of(host: Host) -> bytes:
     """Return the id of the ring that a host runs; a crashed one counts as being in every ring."""
-    return b"" if host.core is None or host.core.ownership is None else host.core.ownership.initial.ring_id
+    return b"" if host.core is None or host.core.ownership is None else host.core.ownership.initial_allocation.ring_id
 
 
 class Cluster:
@@ -408,7 +408,7 @@ class Cluster:
 
     def _check_owners(self) -> None:
         views = {
-            host.name: (host.core.ownership.segments, host.core.space.quarantined_intervals)
+            host.name: (host.core.ownership.owned_segments, host.core.space.quarantined_intervals)
             for host in self.alive()
             if host.core is not None and host.core.ownership is not None and host.core.is_active()
         }
@@ -432,7 +432,7 @@ class Cluster:
         for host in self.alive():
             assert host.core is not None
             assert host.core.ownership is not None, f"{host.name} has no ring: {host.core.status()}"
-            rings[host.name] = (host.core.ownership.initial, host.core.ownership.ring.ranges())
+            rings[host.name] = (host.core.ownership.initial_allocation, host.core.ownership.ring.ranges())
         first = next(iter(rings.values()))
         for name, ring in rings.items():
             if ring != first:

@@ -88,7 +88,7 @@ def test_peer_that_comes_back_gets_its_addresses_and_the_others_are_free_again()
     assert core_of(cluster, 1).space.reserved == {}
     wait(cluster, limits.RETURN_HOLD_S + limits.TAKEOVER_HOLD_S)
     assert allocated(cluster, 1, "new", ip_network("10.32.0.128/30"), within=1) == "10.32.0.130/30"
-    assert int(ip_address("10.32.0.129")) in core_of(cluster, 1).space.free
+    assert int(ip_address("10.32.0.129")) in core_of(cluster, 1).space.free_space
 
 
 def test_two_containers_with_one_address_are_shown_with_working_advice() -> None:
@@ -115,7 +115,7 @@ def test_grantee_allocates_taken_over_space_from_the_opposite_end() -> None:
     wait(cluster, limits.TAKEOVER_HOLD_S)
     subnet = ip_network("10.32.0.192/28")
     address = int(ip_interface(allocated(cluster, 2, "c", subnet)).ip)
-    free = core_of(cluster, 2).space.free
+    free = core_of(cluster, 2).space.free_space
     assert free.lowest_between(int(subnet[0]), address) is not None
     assert free.lowest_between(address, int(subnet[-1])) is None
 

@@ -56,7 +56,7 @@ class SpaceMachine(RuleBasedStateMachine):
     @rule(low=ADDRESSES, ident=st.sampled_from("abc"))
     def take_lowest(self, low: int, ident: str) -> None:
         found = self.space.next_free(low, BASE + SIZE)
-        assert found == self.space.free.lowest_between(low, BASE + SIZE)
+        assert found == self.space.free_space.lowest_between(low, BASE + SIZE)
         if found is not None:
             self.take(found, ident)
 
@@ -113,7 +113,7 @@ class SpaceMachine(RuleBasedStateMachine):
     @invariant()
     def free_excludes_used_and_suspect_addresses(self) -> None:
         free = self.owned - self.used.keys() - self.held.keys() - self.reserved - self.elsewhere()
-        assert {address for start, end in self.space.free for address in range(start, end)} == free
+        assert {address for start, end in self.space.free_space for address in range(start, end)} == free
 
     @invariant()
     def idents_know_their_addresses(self) -> None:
@@ -126,8 +126,8 @@ class SpaceMachine(RuleBasedStateMachine):
     @invariant()
     def last_resort_is_what_was_freed_first_then_what_is_reserved(self) -> None:
         found = self.space.fallback_address(BASE, BASE + SIZE)
-        if self.space.free.total:
-            assert found == self.space.free.lowest_between(BASE, BASE + SIZE)
+        if self.space.free_space.total:
+            assert found == self.space.free_space.lowest_between(BASE, BASE + SIZE)
             return
         local = self.owned - self.elsewhere()
         held = [(until, address) for address, until in self.held.items() if address in local]
@@ -135,18 +135,18 @@ class SpaceMachine(RuleBasedStateMachine):
 
     @invariant()
     def used_addresses_of_other_owners_are_unowned(self) -> None:
-        assert self.space.unowned == self.used.keys() - self.owned
+        assert self.space.unowned_addresses == self.used.keys() - self.owned
 
     @invariant()
     def grants_leave_half(self) -> None:
-        mine = segments([(start, end) for start, end in self.space.owned])
+        mine = segments([(start, end) for start, end in self.space.owned_space])
         grant = self.space.largest_grantable_block(mine, BASE, BASE + SIZE)
-        free = self.space.free.total
+        free = self.space.free_space.total
         assert (grant is None) == (free == 0)
         if grant is not None:
             block = grant[1]
             assert block.size <= max(1, free // 2)
-            assert self.space.free.count(block.start, block.end) == block.size
+            assert self.space.free_space.count(block.start, block.end) == block.size
 
 
 TestSpace = pytest.mark.slow(SpaceMachine.TestCase)
@@ -175,10 +175,10 @@ def test_freed_address_is_held_before_it_is_free_again() -> None:
     space.set_owned_segments(segments([(BASE, BASE + 2)]))
     space.allocate(BASE, Allocation("a", 24))
     space.release(BASE, until=30.0)
-    assert space.free.lowest_between(BASE, BASE + 2) == BASE + 1
+    assert space.free_space.lowest_between(BASE, BASE + 2) == BASE + 1
     assert space.deadline() == 30.0
     assert space.free_expired_exclusions(30.0)
-    assert space.free.lowest_between(BASE, BASE + 2) == BASE
+    assert space.free_space.lowest_between(BASE, BASE + 2) == BASE
 
 
 @pytest.mark.parametrize("writer", [peer(1), peer(2)], ids=["by us", "by who gave it to us"])

@@ -72,7 +72,9 @@ def denied(reason: SpaceDenialReason) -> IpamCore:
     assert core._ring_member is not None
     [(_, nonce)] = core._ring_member.space_requests._sent_requests
     core.handle_unicast(
-        B, encode(core.address_range, core._ring_member.ownership.initial.ring_id, DenySpace(nonce, reason)), 0.0
+        B,
+        encode(core.address_range, core._ring_member.ownership.initial_allocation.ring_id, DenySpace(nonce, reason)),
+        0.0,
     )
     return core
 

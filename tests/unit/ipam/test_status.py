@@ -72,7 +72,10 @@ def test_peers_of_another_range_are_named() -> None:
 
 def test_records_that_contradict_each_other_are_shown_until_one_follows() -> None:
     core = two()
-    keys, ring = entries.GossipKeyCodec(core.address_range), core.ownership.initial.ring_id if core.ownership else b""
+    keys, ring = (
+        entries.GossipKeyCodec(core.address_range),
+        core.ownership.initial_allocation.ring_id if core.ownership else b"",
+    )
     block = AddressBlock(core.address_range.start + 128, 128)
     for owner in (2, 3):
         record = Range(block, peer(owner), 5, peer(owner))
@@ -89,7 +92,7 @@ def test_malformed_entries_are_dropped_individually_and_counted() -> None:
     core = two()
     keys = entries.GossipKeyCodec(core.address_range)
     good = AddressBlock(core.address_range.start + 192, 64)
-    ring = core.ownership.initial.ring_id if core.ownership else b""
+    ring = core.ownership.initial_allocation.ring_id if core.ownership else b""
     record = Range(good, peer(3), 1, peer(2))
     core.entries_changed(
         [
@@ -112,7 +115,7 @@ def test_unsolicited_grant_is_ignored() -> None:
     assert core.ownership is not None
     given = Range(AddressBlock(core.address_range.start + 128, 128), peer(1), 9, peer(2))
     core.handle_unicast(
-        peer(2), encode(core.address_range, core.ownership.initial.ring_id, GrantSpace(7, (given,))), 1.0
+        peer(2), encode(core.address_range, core.ownership.initial_allocation.ring_id, GrantSpace(7, (given,))), 1.0
     )
     assert core.refused == {UNSOLICITED: 1}
     assert core.ownership.address_count_of(peer(1)) == 128

@@ -99,7 +99,7 @@ def test_duplicates_are_delivered_once():
 def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(line):
     made = following(thing("a", 1))
     assert made.handle_line(line, 1.0) == []
-    assert made.skipped == 1
+    assert made.skipped_object_count == 1
     made.end_backoff()
     assert isinstance(made.next_action, ListRequest)
 
@@ -120,7 +120,7 @@ def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(
 def test_garbage_is_skipped_and_counted(line):
     made = following(thing("a", 1))
     assert made.handle_line(line, 1.0) == []
-    assert made.skipped == 1
+    assert made.skipped_object_count == 1
     assert isinstance(made.next_action, WatchRequest)
 
 

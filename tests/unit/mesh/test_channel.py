@@ -46,7 +46,7 @@ def state(channel: GossipChannel) -> dict[object, object]:
 def test_merge_is_commutative(left: list[GossipEntry], right: list[GossipEntry]) -> None:
     one, other = merged(left, right), merged(right, left)
     assert state(one) == state(other)
-    assert one.root == other.root
+    assert one.root_hash == other.root_hash
 
 
 @pytest.mark.slow
@@ -61,10 +61,10 @@ def test_merge_does_not_depend_on_order_or_grouping(parts: list[GossipEntry], rn
 @given(st.lists(entries(), max_size=20))
 def test_merge_is_idempotent_and_reports_each_change_once(parts: list[GossipEntry]) -> None:
     channel = merged(parts)
-    root = channel.root
+    root = channel.root_hash
     for each in [held for owned in list(channel.owners.values()) for held in list(owned.entries.values())]:
         assert not channel.put(each).is_new
-    assert channel.root == root
+    assert channel.root_hash == root
 
 
 @pytest.mark.slow
@@ -90,7 +90,7 @@ def test_hashes_equal_those_computed_from_scratch(parts: list[GossipEntry]) -> N
         assert owned.tombstone_count == sum(held.value is None for held in owned.entries.values())
         for held in owned.entries.values():
             digest ^= held.digest
-    assert channel.root == digest
+    assert channel.root_hash == digest
     xor = 0
     for bucket in channel.buckets:
         xor ^= bucket
@@ -153,12 +153,12 @@ def test_floor_comes_last_of_what_is_sent() -> None:
 
 def test_unreachable_owners_are_not_hashed_but_kept() -> None:
     channel = merged([entry(1, b"a", 3, b"x"), entry(2, b"a", 3, b"x")])
-    both = channel.root
+    both = channel.root_hash
     channel.set_replicated_owners(frozenset({name(1)}))
-    assert channel.root != both
+    assert channel.root_hash != both
     assert [row.owner for row in channel.summaries((1 << 64) - 1)] == [name(1)]
     channel.set_replicated_owners(ALL_PEERS)
-    assert channel.root == both
+    assert channel.root_hash == both
 
 
 def test_durable_channel_covers_all_owners() -> None:
@@ -171,7 +171,7 @@ def test_durable_channel_covers_all_owners() -> None:
 def test_forgetting_an_owner_withdraws_what_it_had() -> None:
     channel = merged([entry(1, b"a", 3, b"x"), entry(1, b"b", 4, None), entry(2, b"a", 3, b"x")])
     assert [change.key for change in channel.forget_peer(name(1))] == [b"a"]
-    assert channel.root == merged([entry(2, b"a", 3, b"x")]).root
+    assert channel.root_hash == merged([entry(2, b"a", 3, b"x")]).root_hash
 
 
 def test_owner_with_too_many_entries_is_refused_the_next(monkeypatch: object) -> None:

@@ -101,9 +101,9 @@ def test_newer_entries_of_a_previous_process_cause_one_bump_and_no_clone_warning
     for version in ((7 << 32) + 5, (9 << 32) + 1, 7 << 32):
         assert own.is_foreign_version(version)
         assert not own.record_foreign_version(version, 0.0)
-    assert own.bump_incarnation(own.bump_due)
+    assert own.bump_incarnation(own.next_incarnation_bump_at)
     assert own.incarnation == 9 + INCARNATION_BUMP
-    assert own.bump_due == inf
+    assert own.next_incarnation_bump_at == inf
     assert not own.record_foreign_version((8 << 32) + 1, 2.0), "a late entry of the same runs"
 
 
@@ -111,8 +111,8 @@ def test_two_clones_detect_each_other_and_back_off() -> None:
     clones = LocalVersionTracker(3), LocalVersionTracker(3)
     clones[0].record_foreign_version(4 << 32, 0.0)
     proofs, leaps = [0, 0], []
-    while (now := min(each.bump_due for each in clones)) < 4000.0:
-        mover = clones.index(min(clones, key=lambda each: each.bump_due))
+    while (now := min(each.next_incarnation_bump_at for each in clones)) < 4000.0:
+        mover = clones.index(min(clones, key=lambda each: each.next_incarnation_bump_at))
         if clones[mover].bump_incarnation(now):
             leaps.append(now)
             proofs[1 - mover] += clones[1 - mover].record_foreign_version(clones[mover].first_version + 1, now)

@@ -63,14 +63,14 @@ class ServerState:
         self.app = app
         self.log = log
         self.idle_deadline_s = idle_deadline_s
-        self.ended = trio.Event()
-        self.idle: set[trio.CancelScope] = set()
+        self.shutdown_started = trio.Event()
+        self.idle_connection_scopes: set[trio.CancelScope] = set()
         """The cancel scopes of connections that wait for a request."""
 
     def begin_shutdown(self) -> None:
         """Close idle connections now, and busy connections after their current response."""
-        self.ended.set()
-        for scope in self.idle:
+        self.shutdown_started.set()
+        for scope in self.idle_connection_scopes:
             scope.cancel()
 
 
@@ -80,7 +80,7 @@ async def serve_connection(server_state: ServerState, stream: WriteTimeoutStream
     if initial_data:  # to h11, empty data means that the client has closed the connection
         wire.receive_data(initial_data)
     try:
-        while not server_state.ended.is_set():
+        while not server_state.shutdown_started.is_set():
             request = await _read_request_head(server_state, stream, wire)
             if request is None:
                 break
@@ -98,7 +98,7 @@ async def _read_request_head(
 ) -> h11.Request | None:
     """Return the next request's request line and headers; None if no request arrives, or if it is invalid."""
     with trio.move_on_after(server_state.idle_deadline_s) as scope:
-        server_state.idle.add(scope)
+        server_state.idle_connection_scopes.add(scope)
         try:
             while (event := http.next_event()) is h11.NEED_DATA:
                 http.receive_data(await stream.receive_some())
@@ -106,7 +106,7 @@ async def _read_request_head(
         except h11.RemoteProtocolError as exc:
             await _send_bad_request(stream, http, exc)
         finally:
-            server_state.idle.discard(scope)
+            server_state.idle_connection_scopes.discard(scope)
     return None
 
 
@@ -184,7 +184,7 @@ class _HttpExchange:
             "headers": list(self._request.headers),
             "client": None,
             "server": None,
-            "state": {ENDED: self._server_state.ended},
+            "state": {ENDED: self._server_state.shutdown_started},
         }
 
     async def _receive(self) -> Message:
@@ -218,7 +218,7 @@ class _HttpExchange:
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             status = message["status"]
-            headers = [*message["headers"], *([_CLOSE] if self._server_state.ended.is_set() else [])]
+            headers = [*message["headers"], *([_CLOSE] if self._server_state.shutdown_started.is_set() else [])]
             self._response_head = (
                 self._http.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
                 or b""

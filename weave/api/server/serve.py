@@ -176,11 +176,11 @@ class _Server:
     async def _read_initial_data(self, accepted: trio.SocketStream) -> bytes:
         """Return the first bytes of a connection. A shutdown ends the wait, as it does for other idle connections."""
         with trio.CancelScope() as scope:
-            self.state.idle.add(scope)
+            self.state.idle_connection_scopes.add(scope)
             try:
                 return await read_initial_data(accepted)
             finally:
-                self.state.idle.discard(scope)
+                self.state.idle_connection_scopes.discard(scope)
         return b""
 
     async def _serve_cni(self, accepted: trio.SocketStream, initial_data: bytes, answerer: Answerer) -> None:

@@ -39,7 +39,9 @@ def read_flow_history(since: str) -> CollectedFlows:
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
     flows_report = _query_flows(since_s)
     flows, left_out = (
-        _fetch_omitted_flows(flows_report, since_s, owners) if flows_report["LeftOut"] else (flows_report["Flows"], 0)
+        _fetch_flows_beyond_limit(flows_report, since_s, owners)
+        if flows_report["LeftOut"]
+        else (flows_report["Flows"], 0)
     )
     gaps = [f"{host}: {why}" for host, why in flows_report["Missing"].items()]
     if left_out:
@@ -47,7 +49,7 @@ def read_flow_history(since: str) -> CollectedFlows:
     return CollectedFlows(flows, owners, gaps)
 
 
-def _fetch_omitted_flows(
+def _fetch_flows_beyond_limit(
     first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]"
 ) -> "tuple[Sequence[FlowReport], int]":
     """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.

@@ -79,7 +79,9 @@ class EndpointTable:
 
     def has_mac_or_ip_conflict(self, endpoint: Endpoint) -> bool:
         """Return whether a remote endpoint in the table has the same MAC as `endpoint`, or one of its IPs."""
-        return endpoint.mac in self._effective_by_mac or any(self.by_address(address.ip) for address in endpoint.addresses)
+        return endpoint.mac in self._effective_by_mac or any(
+            self.by_address(address.ip) for address in endpoint.addresses
+        )
 
     def _update_indexes(self, peer: PeerName, mac: str, previous: Endpoint | None, endpoint: Endpoint | None) -> None:
         macs = self._macs.setdefault(peer, set())
@@ -151,7 +153,9 @@ class EndpointTable:
         return endpoint if left == endpoint.addresses else replace(endpoint, addresses=left)
 
     def _is_announced_by_reachable_peer(self, address: bytes, except_mac: str) -> bool:
-        competitors = (self._preferred_by_mac[mac] for mac in self._macs_by_address.get(address, ()) if mac != except_mac)
+        competitors = (
+            self._preferred_by_mac[mac] for mac in self._macs_by_address.get(address, ()) if mac != except_mac
+        )
         return any(
             competitor.peer in self._reachable_peers
             and any(address == interface_address.packed for interface_address in competitor.addresses)

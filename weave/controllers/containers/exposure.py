@@ -119,9 +119,15 @@ class HostExposure:
             address = parse_interface(without_zone(key.decode()))
             if key != str(address).encode():  # an older version stored a zone identifier
                 await self._store.commit([Delete(TABLE, key), Put(TABLE, str(address).encode(), value)])
-            self._exposed_addresses[address] = _ExposedAddress(address, expect_bool(row.get("masquerade"), "masquerade"))
+            self._exposed_addresses[address] = _ExposedAddress(
+                address, expect_bool(row.get("masquerade"), "masquerade")
+            )
         self._outbound_gateways = {parse_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
-        desired = {*self._exposed_addresses, *self._outbound_gateways, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
+        desired = {
+            *self._exposed_addresses,
+            *self._outbound_gateways,
+            *self._address_manager.lookup(EXPOSE_OWNER_ID, None),
+        }
         masqueraded = {address for address, exposed in self._exposed_addresses.items() if exposed.masquerade}
         masqueraded |= self._outbound_gateways.difference(self._exposed_addresses)
         if not desired:
@@ -130,7 +136,9 @@ class HostExposure:
                 for address in self._datapath.bridge_addresses()
                 if self._address_manager.is_in_range(address.ip)
             ]
-        await self._datapath.restore_exposed_addresses([*desired, *self._unrecorded_addresses], masqueraded, self._exposed_addresses)
+        await self._datapath.restore_exposed_addresses(
+            [*desired, *self._unrecorded_addresses], masqueraded, self._exposed_addresses
+        )
         self._address_manager.adopt_bridge_address(self._choose_primary_address())
         self.publish_bridge_addresses()
 

@@ -74,7 +74,7 @@ class IpamLeases:
         self._address_manager = address_manager
         self._leases: dict[Key, IpamLease] = {}
         self._dead_since: dict[Key, float] = {}
-        self.collector = Reconciler(
+        self.garbage_collector = Reconciler(
             "leases",
             self._collect_garbage,
             resync_s=GC_INTERVAL_S,

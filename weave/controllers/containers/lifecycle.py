@@ -24,8 +24,8 @@ from weave.controllers.containers.addresses import (
     refuse_prefix_length_mismatch,
 )
 from weave.controllers.containers.admission import PolicyReadinessGate
+from weave.controllers.containers.deleted_interfaces import DeletedInterfaceTracker
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.containers.lost import DeletedInterfaceTracker
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
     AttachmentRecords,
@@ -90,7 +90,7 @@ class Containers:
             container_locks=self._container_locks,
             drop=self._remove_attachment,
         )
-        self.collector = Reconciler(
+        self.garbage_collector = Reconciler(
             "containers",
             self._collect_garbage,
             impact="addresses of removed containers are not released",
@@ -98,7 +98,7 @@ class Containers:
             debounce_s=GC_DEBOUNCE_S,
             resync_s=GC_RESYNC_S,
         )
-        self.lost = DeletedInterfaceTracker()
+        self.deleted_interfaces = DeletedInterfaceTracker()
         self.on_attaching = AsyncHook[[ContainerAttachment]]()
         """Awaited before a container is connected, or gets more addresses."""
         self.on_attached = AsyncHook[[ContainerAttachment]]()
@@ -107,7 +107,7 @@ class Containers:
     def findings(self) -> Iterable[Finding]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
         has_interface = {attachment: self._datapath.has_host_end(*key) for key, attachment in self._attachments.items()}
-        return self.lost.findings(
+        return self.deleted_interfaces.findings(
             [attachment for attachment in has_interface if has_interface[attachment]],
             [attachment for attachment in has_interface if not has_interface[attachment]],
         )
@@ -127,7 +127,7 @@ class Containers:
                 if self._attachments.get(key) is suspects[key] and not self._datapath.has_host_end(*key):
                     log.info("container is gone", extra=fields(container=key[0], interface=key[1]))
                     await self._remove_attachment(suspects[key])
-                    self.lost.add(suspects[key])
+                    self.deleted_interfaces.add(suspects[key])
 
     def _update_mtus(self, mtus: Mapping[tuple[str, str], int]) -> None:
         """Update the recorded MTU of each attachment after the overlay MTU has changed."""
@@ -341,7 +341,7 @@ class Containers:
         self._address_manager.refuse_reserved_owner_id(spec.container)
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
-            self.lost.forget(container=spec.container)
+            self.deleted_interfaces.forget(container=spec.container)
             for key in sorted(key for key in self._attachments if key[0] == spec.container):
                 if spec.interface in (None, key[1]):
                     removed += await self._detach_interface(self._attachments[key], spec.requests)

@@ -47,7 +47,11 @@ class AdoptedFdbEntries:
         """Drop the expired FDB entries of the previous router process."""
         for link in links:
             for destination in (link.address, link.vtep, link.peer):
-                if destination is not None and destination in self._entries and destination not in self._known_destinations:
+                if (
+                    destination is not None
+                    and destination in self._entries
+                    and destination not in self._known_destinations
+                ):
                     self._known_destinations.add(destination)
                     self._expires_at[destination] = min(self._expires_at[destination], now + ANNOUNCE_S)
         for destination in [destination for destination in self._entries if self._expires_at[destination] <= now]:

@@ -92,7 +92,9 @@ class DirectRoutingController:
             for link in links
             if link.peer in views
         }
-        self._ineligibility_reasons = {name: outcome for name, outcome in candidates.items() if isinstance(outcome, str)}
+        self._ineligibility_reasons = {
+            name: outcome for name, outcome in candidates.items() if isinstance(outcome, str)
+        }
         # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
         known = [endpoint for endpoint in endpoints if endpoint.peer in views]
         self.links.want(

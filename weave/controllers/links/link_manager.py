@@ -32,7 +32,7 @@ from weave.controllers.links.underlay import (
     LinkCapabilities,
     LinkDecision,
     PeerUnderlay,
-    decide_link,
+    choose_link_mode,
     degrade_to_sleeve,
     is_behind_nat,
     is_in_subnets,
@@ -108,7 +108,7 @@ class LinkManager:
         secure: "SecureLinks | None" = None,
         direct: "DirectRoutingController | None" = None,
     ) -> None:
-        self.refused: Counter[str] = Counter()
+        self.rejection_counts: Counter[str] = Counter()
         self.links: list[LinkDecision] = []
         self._mode_since: dict[PeerName, tuple[str, float]] = {}
         """The mode of the link to each reachable peer, and since when."""
@@ -123,7 +123,7 @@ class LinkManager:
         self._secure_links = secure
         self._multicast = multicast
         self._prober = prober
-        self.direct = direct
+        self.direct_routing = direct
         """Chooses the hosts that get packets without VXLAN; None if direct links are off."""
         self._vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
         """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
@@ -139,8 +139,8 @@ class LinkManager:
         """The encrypted tunnels that the peers' kernels support."""
         self._sleeve_peers: dict[PeerName, PeerConfig] = {}
         """Key and addresses of each peer, for the sleeve."""
-        self.table = EndpointTable()
-        self.joined_table = EndpointTable()
+        self.endpoint_table = EndpointTable()
+        self.joined_endpoint_table = EndpointTable()
         """The endpoints of joined clusters. They are only programmed into the kernel, and `endpoints` omits them."""
         self._reconciler = Reconciler(
             "links",
@@ -170,7 +170,7 @@ class LinkManager:
 
     def reported_links(self) -> Sequence[LinkDecision]:
         """Return the links to peers, for the status report."""
-        return self.links if self.direct is None else self.direct.annotate_direct_routing(self.links)
+        return self.links if self.direct_routing is None else self.direct_routing.annotate_direct_routing(self.links)
 
     def peers_with_recent_mode_change(self) -> frozenset[PeerName]:
         """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
@@ -193,8 +193,8 @@ class LinkManager:
 
         If several peers announce the same MAC, a reachable peer takes precedence over an unreachable peer.
         """
-        self.table.set_reachable_peers(self._mesh.reachable())
-        return self.table.endpoints()
+        self.endpoint_table.set_reachable_peers(self._mesh.reachable())
+        return self.endpoint_table.endpoints()
 
     def reachable_endpoints(self) -> list[Endpoint]:
         """Return the remote endpoints of reachable peers."""
@@ -209,11 +209,11 @@ class LinkManager:
                 try:
                     endpoint = decode_endpoint(change.owner, change.key, change.value)
                 except RemoteError as exc:
-                    self.refused["bad endpoint"] += 1
+                    self.rejection_counts["bad endpoint"] += 1
                     log.warning("endpoint refused", extra=fields(peer=change.owner, reason=exc))
                     continue
-            self.table.put(change.owner, key_to_mac(change.key), endpoint)
-        self.refused["MAC announced by two peers"] = self.table.conflicts
+            self.endpoint_table.put(change.owner, key_to_mac(change.key), endpoint)
+        self.rejection_counts["MAC announced by two peers"] = self.endpoint_table.conflicts
         self._reconciler.trigger()
 
     def peers_changed(self) -> None:
@@ -268,8 +268,8 @@ class LinkManager:
         """Repair drift: restore the kernel state that other processes changed."""
         await self._datapath.reconcile(listing=self._has_drifted, entries=False)
         self._has_drifted = False
-        if self.direct is not None:
-            self.direct.links.check()
+        if self.direct_routing is not None:
+            self.direct_routing.links.check()
         if (self._underlay, self._connected_peer_addresses) != (self._underlay_addresses(), self._connected_peers()):
             self._reconciler.trigger()
 
@@ -296,7 +296,9 @@ class LinkManager:
         if self._adopted_fdb_entries:
             endpoints = (*endpoints, *self._adopted_fdb_entries.endpoints(named, self._is_mac_or_ip_announced))
         try:
-            accepted = await self._update_vxlan_source_filter(remotes) | frozenset(self._vxlan_unreachable_peers.values())
+            accepted = await self._update_vxlan_source_filter(remotes) | frozenset(
+                self._vxlan_unreachable_peers.values()
+            )
             await self._update_mtu()
             await self._datapath.set_receivers(
                 self._multicast.receivers_by_group(
@@ -308,8 +310,8 @@ class LinkManager:
             has_peers = self._configure_sleeve(remotes, endpoints)
             await self._stop_idle_sleeve(is_needed=has_peers or any(remote.vtep is None for remote in remotes))
             self._prober.set_paths(self._paths_to_probe, self._datapath.mtu)
-            if self.direct is not None:
-                self.direct.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
+            if self.direct_routing is not None:
+                self.direct_routing.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
             self.failure = str(exc)
             raise
@@ -321,15 +323,19 @@ class LinkManager:
 
     def _add_joined_cluster_endpoints(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
-        self.joined_table.set_reachable_peers(self._mesh.reachable())
+        self.joined_endpoint_table.set_reachable_peers(self._mesh.reachable())
         joined = [
-            endpoint for endpoint in self.joined_table.endpoints() if not self.table.has_mac_or_ip_conflict(endpoint)
+            endpoint
+            for endpoint in self.joined_endpoint_table.endpoints()
+            if not self.endpoint_table.has_mac_or_ip_conflict(endpoint)
         ]
         return (*endpoints, *joined) if joined else endpoints
 
     def _is_mac_or_ip_announced(self, endpoint: Endpoint) -> bool:
         """Return whether any peer announces the MAC or an address of an endpoint."""
-        return self.table.has_mac_or_ip_conflict(endpoint) or self.joined_table.has_mac_or_ip_conflict(endpoint)
+        return self.endpoint_table.has_mac_or_ip_conflict(
+            endpoint
+        ) or self.joined_endpoint_table.has_mac_or_ip_conflict(endpoint)
 
     async def _update_mtu(self) -> None:
         """Set the overlay network's MTU to the largest value that every reachable host supports."""
@@ -362,14 +368,14 @@ class LinkManager:
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peers}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
         standby = self._request_standby_sessions() & self._sleeve_peers.keys()
-        on_demand = self._mesh.on_demand - standby
+        on_demand = self._mesh.on_demand_peers - standby
         desired = [
             replace(
                 self._sleeve_peers[peer],
                 standby=peer not in peers,
                 on_demand=peer in on_demand,
-                other_cluster=peer in self._mesh.joined,
-                rendezvous=peer in self._mesh.rendezvous,
+                other_cluster=peer in self._mesh.joined_peers,
+                rendezvous=peer in self._mesh.rendezvous_relays,
             )
             for peer in sorted(peers | standby)
         ]
@@ -437,7 +443,9 @@ class LinkManager:
             trusted = self._settings.trusted_subnets
             sealed = frozenset() if self._secure_links is None else self._secure_links.adopted_vteps()
             self._adopted_fdb_entries.remove_destinations(
-                vtep for vtep in self._adopted_fdb_entries.vteps() if vtep not in sealed and not is_in_subnets(vtep, trusted)
+                vtep
+                for vtep in self._adopted_fdb_entries.vteps()
+                if vtep not in sealed and not is_in_subnets(vtep, trusted)
             )
 
     def _decide_links(self) -> None:
@@ -450,7 +458,7 @@ class LinkManager:
         links = self._upgrade_to_tunnels(
             peers,
             [
-                decide_link(
+                choose_link_mode(
                     peer,
                     encrypts=bool(self._settings.passwords),
                     own_addresses=self._underlay,
@@ -522,7 +530,9 @@ class LinkManager:
         provers = {peer.name for peer in peers if peer.answers_vxlan_probes}
         rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
-        slow_s = max(self._programming_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0))
+        slow_s = max(
+            self._programming_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0)
+        )
         to_prove = {
             link.peer: VxlanWay(
                 link.address,
@@ -531,7 +541,9 @@ class LinkManager:
                 max(slow_s, rtts.get(link.peer) or 0.0),
             )
             for link in links
-            if link.mode == MODE_VXLAN and link.address is not None and link.peer in self._sleeve_capable_peers & provers
+            if link.mode == MODE_VXLAN
+            and link.address is not None
+            and link.peer in self._sleeve_capable_peers & provers
         }
         self._paths_to_probe = to_prove
         broken = self._prober.broken()
@@ -565,7 +577,11 @@ class LinkManager:
         from weave.net import TunnelPeer
 
         identity = self._mesh.identity_of(peer.name)
-        way = None if link.address is None or self._secure_links is None else self._secure_links.address_pair(link.address)
+        way = (
+            None
+            if link.address is None or self._secure_links is None
+            else self._secure_links.address_pair(link.address)
+        )
         if identity is None or way is None:
             return None
         return TunnelPeer(

@@ -15,28 +15,28 @@ class MultiClusterMeshView:
     """A combined view of the local cluster's mesh and, if clusters are joined, of the inter-cluster mesh."""
 
     def __init__(self, mesh: MeshService) -> None:
-        self.joined: frozenset[PeerName] = frozenset()
+        self.joined_peers: frozenset[PeerName] = frozenset()
         """The known peers of the joined clusters, reachable or not."""
-        self.rendezvous: frozenset[PeerName] = frozenset()
+        self.rendezvous_relays: frozenset[PeerName] = frozenset()
         """The rendezvous relays of the joined clusters (`weave.features.clusters.rendezvous`)."""
-        self.on_demand: frozenset[PeerName] = frozenset()
+        self.on_demand_peers: frozenset[PeerName] = frozenset()
         """The peers to which the sleeve link may become idle."""
-        self.tunnelled: frozenset[PeerName] = frozenset()
+        self.tunnelled_peers: frozenset[PeerName] = frozenset()
         """The hosts of unreachable clusters whose tunnel still answers, for example while the relay is down."""
         self._mesh = mesh
 
     def set_joined_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the known peers of the joined clusters."""
-        self.joined = peers
+        self.joined_peers = peers
 
     def set_tunnelled_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the hosts of unreachable clusters whose tunnel still answers."""
-        self.tunnelled = peers
+        self.tunnelled_peers = peers
 
     def set_nat_traversal_peers(self, relays: frozenset[PeerName], on_demand: frozenset[PeerName]) -> None:
         """Set the rendezvous relays, and the peers to which the sleeve link may therefore become idle."""
-        self.rendezvous = relays
-        self.on_demand = on_demand
+        self.rendezvous_relays = relays
+        self.on_demand_peers = on_demand
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
@@ -45,7 +45,7 @@ class MultiClusterMeshView:
         if inter is None:
             return own
         return sorted(
-            [*own, *(peer for peer in inter.core.peers() if peer.name in self.joined)], key=lambda peer: peer.name
+            [*own, *(peer for peer in inter.core.peers() if peer.name in self.joined_peers)], key=lambda peer: peer.name
         )
 
     def topology(self) -> list[PeerView]:
@@ -57,18 +57,20 @@ class MultiClusterMeshView:
         """Return the reachable peers, including this one."""
         own = self._mesh.core.reachable_peers()
         inter = self._inter_cluster_mesh()
-        return own if inter is None else own | (inter.core.reachable_peers() & self.joined)
+        return own if inter is None else own | (inter.core.reachable_peers() & self.joined_peers)
 
     def live_peers(self) -> frozenset[PeerName]:
-        """Return the peers whose names and backends are valid: the reachable and the `tunnelled` peers."""
-        return self.reachable() | self.tunnelled
+        """Return the peers whose names and backends are valid: the reachable peers and `tunnelled_peers`."""
+        return self.reachable() | self.tunnelled_peers
 
     def connections(self) -> list[ConnectionView]:
         """Return the control connections of this peer."""
         own = self._mesh.core.connections()
         inter = self._inter_cluster_mesh()
         return (
-            own if inter is None else [*own, *(view for view in inter.core.connections() if view.peer in self.joined)]
+            own
+            if inter is None
+            else [*own, *(view for view in inter.core.connections() if view.peer in self.joined_peers)]
         )
 
     def is_reachable(self, peer: PeerName) -> bool:
@@ -94,8 +96,8 @@ class MultiClusterMeshView:
             self._mesh.inter_cluster.advertise(addresses)
 
     def _inter_cluster_mesh(self) -> MeshService | None:
-        return self._mesh.inter_cluster if self.joined else None
+        return self._mesh.inter_cluster if self.joined_peers else None
 
     def _mesh_of(self, peer: PeerName) -> MeshService:
         inter = self._inter_cluster_mesh()
-        return inter if inter is not None and peer in self.joined else self._mesh
+        return inter if inter is not None and peer in self.joined_peers else self._mesh

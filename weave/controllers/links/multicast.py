@@ -63,7 +63,7 @@ class GroupMembershipTable:
     """Decides which hosts receive the frames of each multicast group. No I/O."""
 
     def __init__(self) -> None:
-        self.local = MulticastMembership(frozenset(), everything=False)
+        self.local_membership = MulticastMembership(frozenset(), everything=False)
         self._groups_by_peer: dict[PeerName, set[bytes]] = {}
         self._reporting_since: dict[PeerName, float] = {}
         self._known_since: dict[Mac, float] = {}
@@ -71,7 +71,7 @@ class GroupMembershipTable:
 
     def set_local_groups(self, membership: MulticastMembership) -> None:
         """Set the groups that this host's containers have joined."""
-        self.local = membership
+        self.local_membership = membership
 
     def set_membership(self, owner: PeerName, key: bytes, *, is_member: bool) -> bool:
         """Record a peer's multicast membership entry; return whether the entry is valid."""
@@ -94,9 +94,13 @@ class GroupMembershipTable:
         """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
         reporting = {peer for peer in peers if self._reporting_since.get(peer, now) + SETTLE_S <= now}
-        unfiltered = {peer for peer in peers if peer not in reporting or ALL_GROUPS in self._groups_by_peer.get(peer, ())}
+        unfiltered = {
+            peer for peer in peers if peer not in reporting or ALL_GROUPS in self._groups_by_peer.get(peer, ())
+        }
         claimed = {Mac(key) for keys in self._groups_by_peer.values() for key in keys if key != ALL_GROUPS}
-        self._known_since = {mac: self._known_since.get(mac, now) for mac in sorted(claimed | self.local.macs)}
+        self._known_since = {
+            mac: self._known_since.get(mac, now) for mac in sorted(claimed | self.local_membership.macs)
+        }
         waits = [since + SETTLE_S for since in (*self._known_since.values(), *self._reporting_since.values())]
         self._deadline = min((until for until in waits if until > now), default=inf)
         by_mac = {
@@ -116,7 +120,7 @@ class MulticastController:
 
     def __init__(self, own_name: PeerName, mesh: MeshService, datapath: Datapath) -> None:
         self.groups = GroupMembershipTable()
-        self.refused = 0
+        self.rejection_counts = 0
         self.on_changed = Hook[[]]()
         self._own_name = own_name
         self._mesh = mesh
@@ -143,7 +147,9 @@ class MulticastController:
     def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
         """Apply gossiped changes to the multicast group memberships of other peers."""
         for change in changes:
-            self.refused += not self.groups.set_membership(change.owner, change.key, is_member=change.value is not None)
+            self.rejection_counts += not self.groups.set_membership(
+                change.owner, change.key, is_member=change.value is not None
+            )
         self.on_changed()
 
     def receivers_by_group(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
@@ -176,7 +182,7 @@ class MulticastController:
 
     async def _publish_changes(self) -> None:
         membership = self._datapath.members()
-        if membership == self.groups.local:
+        if membership == self.groups.local_membership:
             return
         self.groups.set_local_groups(membership)
         desired = {ALL_GROUPS} if membership.everything else {bytes(mac) for mac in membership.macs}

@@ -38,7 +38,9 @@ class VerifiedAddressStore:
 
     def update(self, views: Sequence[PeerView], trusted_subnets: Sequence[IPNetwork]) -> None:
         """Derive the proofs from the topology and the earlier proofs, and store them if they have changed."""
-        self.addresses = verified_peer_addresses(views, trusted_subnets, {**self._pre_restart_addresses, **self.addresses})
+        self.addresses = verified_peer_addresses(
+            views, trusted_subnets, {**self._pre_restart_addresses, **self.addresses}
+        )
         for view in views:
             if view.addresses:
                 self._pre_restart_addresses.pop(view.name, None)

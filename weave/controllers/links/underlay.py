@@ -68,7 +68,7 @@ class LinkDecision:
     """The conditions that `reason` describes."""
 
 
-def decide_link(
+def choose_link_mode(
     peer: PeerUnderlay,
     *,
     encrypts: bool,

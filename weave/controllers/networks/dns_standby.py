@@ -83,7 +83,7 @@ class DnsStandby:
         with ExitStack() as stack:
             sockets = await bind_standby_queues([client.namespace for client in clients], stack)
             try:
-                queues = [self._describe_queue(*pair, stack) for pair in zip(clients, sockets, strict=True)]
+                queues = [self._create_queue_marker(*pair, stack) for pair in zip(clients, sockets, strict=True)]
                 await _spawn(queues, snapshot)
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot start the DNS standby: {exc}") from exc
@@ -91,7 +91,9 @@ class DnsStandby:
             await redirect_to_standby(client.namespace, client.name_server)
         log.info("the DNS standby answers queries until the router is back", extra=fields(containers=len(clients)))
 
-    def _describe_queue(self, client: StandbyClient, queue_socket: socket.socket, stack: ExitStack) -> _InheritedQueue:
+    def _create_queue_marker(
+        self, client: StandbyClient, queue_socket: socket.socket, stack: ExitStack
+    ) -> _InheritedQueue:
         """Create a container's marker file, which stays open until `stack` is closed."""
         marker = self._marker(client.namespace)
         return {

@@ -86,7 +86,7 @@ class DnsViews:
         async with self._start_lock:
             with ExitStack() as descriptors:
                 clients = [
-                    self._describe_client(namespace, descriptors)
+                    self._build_standby_client(namespace, descriptors)
                     for namespace in self._namespaces.values()
                     if namespace.is_answered_by_router
                 ]
@@ -96,7 +96,7 @@ class DnsViews:
                 except WeaveError as exc:
                     log.warning("containers may not resolve weave's names during the restart", extra=fields(reason=exc))
 
-    def _describe_client(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> StandbyClient:
+    def _build_standby_client(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> StandbyClient:
         descriptor = os.dup(namespace.netns_fd)  # the container may be detached during the handover
         descriptors.callback(os.close, descriptor)
         return StandbyClient(descriptor, namespace.name_server, self._find_container_networks(namespace))

@@ -35,8 +35,8 @@ class PreviousAddressStore:
     def __init__(
         self, store: Store, address_manager: AddressManager, registry: NetworkRegistry, subnets: SubnetAllocator
     ) -> None:
-        self.reserved: AddressesByName = {}
-        self.preferred: AddressesByName = {}
+        self.reserved_addresses: AddressesByName = {}
+        self.preferred_addresses: AddressesByName = {}
         """The latest container comes last."""
         self._store = store
         self._address_manager = address_manager
@@ -46,33 +46,33 @@ class PreviousAddressStore:
 
     async def recover(self) -> None:
         """Load the previous IPs after a restart of the router."""
-        self.reserved = _decode_rows(await self._store.read(RESERVED_TABLE))
-        self.preferred = _decode_rows(await self._store.read(PREFERRED_TABLE))
+        self.reserved_addresses = _decode_rows(await self._store.read(RESERVED_TABLE))
+        self.preferred_addresses = _decode_rows(await self._store.read(PREFERRED_TABLE))
         self._update_ipam_exclusions()
 
     async def reserve_addresses(self, name: str, addresses: tuple[IPAddress, ...]) -> None:
         """Reserve these IPs for a container until `release_addresses`."""
-        if addresses != self.reserved.get(name, ()):
-            self.reserved[name] = addresses
+        if addresses != self.reserved_addresses.get(name, ()):
+            self.reserved_addresses[name] = addresses
             await self._store.commit([_encode_row(RESERVED_TABLE, name, addresses)])
             self._update_ipam_exclusions()
 
     async def release_addresses(self, name: str) -> None:
         """Turn the reserved IPs of a removed container into preferred IPs."""
-        await self.prefer_addresses(name, self.reserved.get(name, ()))
+        await self.prefer_addresses(name, self.reserved_addresses.get(name, ()))
         await self._store.commit([Delete(RESERVED_TABLE, name.encode())])
-        self.reserved.pop(name, None)
+        self.reserved_addresses.pop(name, None)
         self._update_ipam_exclusions()
 
     async def prefer_addresses(self, name: str, addresses: Sequence[IPAddress]) -> None:
         """Prefer these IPs for the next container of this name. Its IPs in other subnets stay preferred."""
-        before = self.preferred.pop(name, ())
+        before = self.preferred_addresses.pop(name, ())
         replaced = {None, *map(self._subnets.find_subnet, addresses)}
         kept = [address for address in before if self._subnets.find_subnet(address) not in replaced]
-        after = self.preferred[name] = (*kept, *addresses)
+        after = self.preferred_addresses[name] = (*kept, *addresses)
         changes: list[Change] = [] if set(after) == set(before) else [_encode_row(PREFERRED_TABLE, name, after)]
-        for oldest in list(self.preferred)[:-MAX_PREFERRED]:
-            del self.preferred[oldest]
+        for oldest in list(self.preferred_addresses)[:-MAX_PREFERRED]:
+            del self.preferred_addresses[oldest]
             changes.append(Delete(PREFERRED_TABLE, oldest.encode()))
         if changes:
             await self._store.commit(changes)
@@ -83,7 +83,7 @@ class PreviousAddressStore:
         return {
             name: address
             for name in names
-            for address in self.preferred.get(name, ())
+            for address in self.preferred_addresses.get(name, ())
             if address not in taken and self._subnets.find_subnet(address) == subnet
         }
 
@@ -95,7 +95,7 @@ class PreviousAddressStore:
         return None
 
     def _list_reserved_ips(self) -> set[IPAddress]:
-        return {*self._registry.static_ips()}.union(*self.reserved.values())
+        return {*self._registry.static_ips()}.union(*self.reserved_addresses.values())
 
     def _update_ipam_exclusions(self) -> None:
         """Exclude the dedicated subnets, the static IPs and the reserved IPs from dynamic allocation."""

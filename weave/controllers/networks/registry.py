@@ -101,7 +101,7 @@ class NetworkRegistry:
     @property
     def invalid_entry_count(self) -> int:
         """Return the number of invalid gossip entries received in the channel `networks`."""
-        return self._gossip.refused
+        return self._gossip.rejection_counts
 
     async def recover(self) -> None:
         """Gossip this host's stored networks again after a router restart."""

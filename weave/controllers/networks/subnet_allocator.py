@@ -162,7 +162,7 @@ class SubnetAllocator:
         """Return the gossiped name of the network for which these subnets are reserved; empty if there is none."""
         return next((name for name, reserved in self._reserved_subnets.items() if set(reserved) == set(subnets)), "")
 
-    def reachable_space(self, range_: IPNetwork) -> list[tuple[int, int]]:
+    def ranges_of_reachable_hosts(self, range_: IPNetwork) -> list[tuple[int, int]]:
         """Return the parts of an IPAM range that reachable hosts own; empty until the ring is initialised."""
         [view] = [view for view in self._address_manager.ipam.views() if view.network.version == range_.version]
         reachable = {owner.peer for owner in view.owners if owner.reachable}
@@ -174,7 +174,7 @@ class SubnetAllocator:
 
     def _choose_dedicated_subnet(self, name: str, range_: IPNetwork) -> IPNetwork:
         """Return a network's dedicated subnet. If another host has a network of the same name, reuse its subnet."""
-        space = self.reachable_space(range_)
+        space = self.ranges_of_reachable_hosts(range_)
 
         def is_usable(subnet: IPNetwork) -> bool:
             first = int(subnet.network_address)

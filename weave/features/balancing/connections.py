@@ -105,7 +105,7 @@ class BackendTracker:
         self._deleted_container_ips: set[IPAddress] = set()
         self._removed_backend_ips: set[IPAddress] = set()
         self._removed_vips: set[IPAddress] = set()
-        self.must_scan = True
+        self.needs_conntrack_scan = True
 
     @property
     def former_backends(self) -> Mapping[Frontend, frozenset[BackendAddress]]:
@@ -114,22 +114,24 @@ class BackendTracker:
 
     def request_conntrack_scan(self) -> None:
         """Request a conntrack scan, although no pool has changed."""
-        self.must_scan = True
+        self.needs_conntrack_scan = True
 
     def update(self, changes: PoolChanges) -> None:
-        """Record the changed pools. If a pool has lost a backend, set `must_scan` to request a conntrack scan."""
+        """Record the changed pools. If a pool has lost a backend, set `needs_conntrack_scan`."""
         for frontend, new in changes.items():
             old = self._pools.pop(frontend, NO_POOL)
             former = self._former_backends.pop(frontend, frozenset())
-            self._deleted_container_ips.update(target.address for target in old.all_backends - (new or NO_POOL).all_backends)
+            self._deleted_container_ips.update(
+                target.address for target in old.all_backends - (new or NO_POOL).all_backends
+            )
             if new is None:
                 self._removed_vips.add(frontend.address)
-                self.must_scan = True
+                self.needs_conntrack_scan = True
                 continue
             self._pools[frontend] = new
             if former := (former | old.all_backends) - new.all_backends:
                 self._former_backends[frontend] = former
-            self.must_scan |= not (
+            self.needs_conntrack_scan |= not (
                 {*old.backends} <= {*new.backends} and old.standby_backends <= new.standby_backends | {*new.backends}
             )
 
@@ -138,7 +140,7 @@ class BackendTracker:
         for frontend, targets in list(self._former_backends.items()):
             if gone := {target for target in targets if target.address not in containers}:
                 self._removed_backend_ips.update(target.address for target in gone)
-                self.must_scan = True
+                self.needs_conntrack_scan = True
                 self._former_backends[frontend] = targets - gone
         self._former_backends = {frontend: targets for frontend, targets in self._former_backends.items() if targets}
 
@@ -173,5 +175,5 @@ class BackendTracker:
         self._deleted_container_ips = set()
         self._removed_backend_ips = set()
         self._removed_vips = set()
-        self.must_scan = False
+        self.needs_conntrack_scan = False
         return snapshot

@@ -40,7 +40,9 @@ class LoadBalancerTable:
         self._is_deleting = False
         """Whether the last frontend has been removed, but `nft` has not deleted the table yet."""
         self._conntrack = ConntrackCleaner(label, self._build_conntrack_filter)
-        self._managed_table = ManagedTable(label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack)
+        self._managed_table = ManagedTable(
+            label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack
+        )
         self._managed_table.on_applied.subscribe(self._on_applied)
         self.reconciler = self._managed_table.reconciler
 
@@ -123,7 +125,9 @@ class LoadBalancerTable:
             or self._frontend_table.needs_rule_reload(self._pending_changes)
             or (
                 len(self._pending_changes) >= len(self.frontends)
-                and not any(self._pending_changes.get(frontend, True) for frontend in (*self.frontends, *self._pending_changes))
+                and not any(
+                    self._pending_changes.get(frontend, True) for frontend in (*self.frontends, *self._pending_changes)
+                )
             )
         )
 

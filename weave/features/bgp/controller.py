@@ -116,7 +116,7 @@ class BgpSpeaker:
             tasks=(self.run,) if self._neighbours else (),
             on_graceful_shutdown=self._withdraw_at_shutdown,
             channel_handlers={ADVERTISED.channel: self._anycast_tracker.replica.receive},
-            refusal_counts=lambda: +Counter({"malformed BGP address": self._anycast_tracker.replica.refused}),
+            refusal_counts=lambda: +Counter({"malformed BGP address": self._anycast_tracker.replica.rejection_counts}),
             metrics=self._metrics,
             warnings=self._warnings,
         )
@@ -168,7 +168,7 @@ class BgpSpeaker:
         return [self._report_session(neighbour, now) for neighbour in self._neighbours]
 
     def _report_session(self, neighbour: _Neighbour, now: float) -> BgpReport:
-        routes = [] if neighbour.session is None else _sort_routes(neighbour.session.announced)
+        routes = [] if neighbour.session is None else _sort_routes(neighbour.session.announced_prefixes)
         down_state = "failed" if neighbour.last_error else "connecting"
         return {
             "Router": str(neighbour.peer_config.address),
@@ -201,7 +201,11 @@ class BgpSpeaker:
     async def _update_routes(self) -> None:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
         self._advertised_prefixes = self._read_routes()
-        selected = AdvertisedPrefixes(frozenset()) if self._advertised_prefixes is None or self._is_drained else self._advertised_prefixes
+        selected = (
+            AdvertisedPrefixes(frozenset())
+            if self._advertised_prefixes is None or self._is_drained
+            else self._advertised_prefixes
+        )
         # No other host may rely on the routes of a host that shuts down.
         is_stopping = self._withdrawn_at_stop is not None and not self._is_restarting
         families = {
@@ -320,7 +324,7 @@ class BgpSpeaker:
                 self._route_reconciler.trigger()
                 log.info(
                     "BGP session established",
-                    extra=fields(router=neighbour.peer_config.address, routes=len(session.announced)),
+                    extra=fields(router=neighbour.peer_config.address, routes=len(session.announced_prefixes)),
                 )
 
     def _session_config(self, router: BgpPeerConfig, local: IPAddress) -> SessionConfig:
@@ -368,7 +372,7 @@ class BgpSpeaker:
                 "weave_bgp_routes",
                 "Routes announced to a BGP router.",
                 SampleKind.GAUGE,
-                0 if neighbour.session is None else len(neighbour.session.announced),
+                0 if neighbour.session is None else len(neighbour.session.announced_prefixes),
                 labels,
             )
 

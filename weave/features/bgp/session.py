@@ -100,7 +100,7 @@ class Session:
 
     def __init__(self, config: SessionConfig, routes: Iterable[IPNetwork], now: float, *, is_restarting: bool) -> None:
         self.state = SessionState.OPEN_SENT
-        self.announced: frozenset[IPNetwork] = frozenset()
+        self.announced_prefixes: frozenset[IPNetwork] = frozenset()
         self.families: frozenset[int] = frozenset()
         """The negotiated IP versions."""
         self.config = config
@@ -175,7 +175,7 @@ class Session:
                 self._send_changes()
                 self._outgoing_messages += [encode_end_of_rib(version) for version in sorted(self.families)]
             case SessionState.ESTABLISHED, MessageType.ROUTE_REFRESH:
-                self.announced = frozenset()
+                self.announced_prefixes = frozenset()
                 self._send_changes()
             case SessionState.ESTABLISHED, MessageType.UPDATE | MessageType.KEEPALIVE:
                 pass
@@ -205,8 +205,8 @@ class Session:
         """Send UPDATE messages for the difference between the advertised and the desired routes."""
         desired = frozenset(route for route in self._routes if route.version in self.families)
         for version in sorted(self.families):
-            withdrawn = sorted(route for route in self.announced - desired if route.version == version)
-            new = sorted(route for route in desired - self.announced if route.version == version)
+            withdrawn = sorted(route for route in self.announced_prefixes - desired if route.version == version)
+            new = sorted(route for route in desired - self.announced_prefixes if route.version == version)
             self._outgoing_messages += encode_withdrawal(withdrawn, version)
             self._outgoing_messages += encode_routes(
                 new,
@@ -217,4 +217,4 @@ class Session:
                     self._has_four_octet_as,
                 ),
             )
-        self.announced = desired
+        self.announced_prefixes = desired

@@ -261,7 +261,8 @@ class ClusterController:
             **{
                 peer: cluster
                 for peer, cluster in self.state.peers.items()
-                if peer in self._dependencies.multi_cluster_view.joined or (peer in own and cluster == self.state.local)
+                if peer in self._dependencies.multi_cluster_view.joined_peers
+                or (peer in own and cluster == self.state.local)
             },
         }
 
@@ -296,7 +297,7 @@ class ClusterController:
 
     def tunnels_changed(self) -> None:
         """Reconcile, if a tunnel to a host of an unreachable cluster has started or stopped answering."""
-        if self._tunnelled_peers() != self._dependencies.multi_cluster_view.tunnelled:
+        if self._tunnelled_peers() != self._dependencies.multi_cluster_view.tunnelled_peers:
             self._update_membership()
 
     # --- handshakes ----------------------------------------------------------------------------------------------
@@ -338,7 +339,9 @@ class ClusterController:
             keeps_own_entry = CLUSTER_ID in hello.features and self.state.registry.get(cluster) is None
             above_version = 0 if keeps_own_entry else min(version, MAX_VERSION // 2)
             try:
-                await self._cluster_registry.put(cluster, self.state.registration_for(cluster), above_version=above_version)
+                await self._cluster_registry.put(
+                    cluster, self.state.registration_for(cluster), above_version=above_version
+                )
             except WeaveError as exc:
                 raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
 
@@ -353,7 +356,7 @@ class ClusterController:
     def _update_membership(self) -> None:
         """Select the joined clusters again, because the peers have changed or a cluster has joined or left."""
         state = self.state
-        before = set(self.state.joined)
+        before = set(self.state.joined_clusters)
         state.update(
             {
                 peer.name: cluster
@@ -361,15 +364,15 @@ class ClusterController:
                 if (cluster := cluster_from_features(peer.features)) is not None
             }
         )
-        for cluster in sorted(before.symmetric_difference(state.joined), key=str):
+        for cluster in sorted(before.symmetric_difference(state.joined_clusters), key=str):
             log.info("cluster removed" if cluster in before else "cluster joined", extra=fields(cluster=cluster))
         own = self._dependencies.mesh.core.nicknames()
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._dependencies.multi_cluster_view.set_joined_peers(frozenset(peers))
         self._dependencies.multi_cluster_view.set_tunnelled_peers(self._tunnelled_peers())
-        self._inter_cluster.core.set_alive_unreachable_peers(self._dependencies.multi_cluster_view.tunnelled)
+        self._inter_cluster.core.set_alive_unreachable_peers(self._dependencies.multi_cluster_view.tunnelled_peers)
         self._importer.set_peers(
-            peers, self._inter_cluster.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnelled
+            peers, self._inter_cluster.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnelled_peers
         )
         self._update_known_hosts(peers)
         self.on_members_changed()
@@ -379,7 +382,9 @@ class ClusterController:
 
     def _unreachable_clusters(self) -> set[Cluster]:
         reachable = self._inter_cluster.core.reachable_peers()
-        return set(self.state.joined) - {cluster for peer, cluster in self.state.peers.items() if peer in reachable}
+        return set(self.state.joined_clusters) - {
+            cluster for peer, cluster in self.state.peers.items() if peer in reachable
+        }
 
     def _tunnelled_peers(self) -> frozenset[PeerName]:
         """Return the hosts of unreachable clusters whose tunnel answers.
@@ -410,8 +415,8 @@ class ClusterController:
         """Select the rendezvous relays, and the peers to which the sleeve link may become idle."""
         linked = self._dependencies.multi_cluster_view
         relays = rendezvous_relays(self._inter_cluster.core.peers(), self.clusters_by_peer())
-        on_demand = on_demand_peers(self._dependencies.local_peer, linked.joined, relays)
-        if (relays, on_demand) != (linked.rendezvous, linked.on_demand):
+        on_demand = on_demand_peers(self._dependencies.local_peer, linked.joined_peers, relays)
+        if (relays, on_demand) != (linked.rendezvous_relays, linked.on_demand_peers):
             linked.set_nat_traversal_peers(relays, on_demand)
             self._dependencies.imports.links_changed()
 
@@ -442,7 +447,9 @@ class ClusterController:
         which this router has an outbound connection in the local cluster's mesh.
         """
         neighbours = (
-            view.address for view in self._dependencies.mesh.core.connections() if view.outbound and CLUSTER in view.features
+            view.address
+            for view in self._dependencies.mesh.core.connections()
+            if view.outbound and CLUSTER in view.features
         )
         targets = frozenset((*self._cluster_peers, *neighbours))
         if targets != self._dial_targets:
@@ -455,7 +462,7 @@ class ClusterController:
             (cluster.name, range_): [
                 route for route in self._dependencies.find_overlapping_routes(range_) if is_inside_range(route, range_)
             ]
-            for cluster in self.state.joined
+            for cluster in self.state.joined_clusters
             for range_ in cluster.ranges
         }
         self._dependencies.routes.set_ranges(range_ for (_, range_), routes in overlaps.items() if not routes)
@@ -500,7 +507,9 @@ class ClusterController:
             owners = (endpoint.peer for endpoint in self._dependencies.imports.endpoints.by_address(destination))
             yield from list(
                 self._health_snapshot().explain_unreachable_address(destination, next(owners, None))
-            ) or explain_unjoined_subnet(client, destination, self.state.joined, self._dependencies.joined_subnets)
+            ) or explain_unjoined_subnet(
+                client, destination, self.state.joined_clusters, self._dependencies.joined_subnets
+            )
 
     def _locate_endpoint(self, address: IPAddress) -> EndpointReport | None:
         nicknames = self._inter_cluster.core.nicknames()
@@ -567,4 +576,4 @@ class ClusterController:
         counts = Counter(
             {f"inter-cluster {reason}": count for reason, count in self._inter_cluster.core.rejection_counts.items()}
         )
-        return counts + self._importer.refused + Counter({"bad cluster": self._cluster_registry.refused})
+        return counts + self._importer.refused + Counter({"bad cluster": self._cluster_registry.rejection_counts})

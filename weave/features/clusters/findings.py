@@ -77,7 +77,7 @@ class ClusterHealth:
         cluster, range_ = next(
             (
                 (cluster, range_)
-                for cluster in (state.local, *state.joined, *state.conflicts)
+                for cluster in (state.local, *state.joined_clusters, *state.conflicts)
                 for range_ in cluster.ranges
                 if destination in range_
             ),

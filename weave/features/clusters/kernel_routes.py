@@ -124,7 +124,11 @@ class ClusterRoutes:
     async def _reconcile(self) -> None:
         interfaces = list(self._interfaces())
         now = trio.current_time()
-        self._installed_routes = {interface: self._installed_routes[interface] for interface in interfaces if interface in self._installed_routes}
+        self._installed_routes = {
+            interface: self._installed_routes[interface]
+            for interface in interfaces
+            if interface in self._installed_routes
+        }
         errors: dict[OverlayInterface, WeaveError] = {}
         for interface in interfaces:
             try:

@@ -36,7 +36,7 @@ class ClusterState:
         self.local = local
         self.network_ranges = tuple(network_ranges)
         self.registry = LwwMap[Cluster, ClusterRegistration]() if registry is None else registry
-        self.joined: tuple[Cluster, ...] = ()
+        self.joined_clusters: tuple[Cluster, ...] = ()
         """The other clusters whose containers this host routes to, reachable or not."""
         self.conflicts: dict[Cluster, Refusal] = {}
         """The registered clusters that this host does not route to, each with the reason."""
@@ -54,7 +54,7 @@ class ClusterState:
         self._former_cluster = former
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
-        """Record the cluster to which each peer belongs, and recompute `joined` and `conflicts`.
+        """Record the cluster to which each peer belongs, and recompute `joined_clusters` and `conflicts`.
 
         Call this method also when a cluster joins or leaves.
         """
@@ -68,13 +68,15 @@ class ClusterState:
         with_hosts = set(self.peers.values())
         joined: list[Cluster] = []
         candidates = [] if self.has_left(self.local) else self.registered_clusters()
-        for cluster in sorted(candidates, key=lambda other: (other not in with_hosts, other not in self.joined)):
+        for cluster in sorted(
+            candidates, key=lambda other: (other not in with_hosts, other not in self.joined_clusters)
+        ):
             conflict = self._find_conflict(cluster, joined)
             if conflict is None:
                 joined.append(cluster)
             else:
                 self.conflicts[cluster] = conflict
-        self.joined = tuple(sorted(joined, key=str))
+        self.joined_clusters = tuple(sorted(joined, key=str))
 
     def _index_registry(self) -> None:
         entries = self.registry.live_values()
@@ -85,9 +87,11 @@ class ClusterState:
         self.local_id = self._registered_id(self.predecessor or self.local)
 
     def _find_predecessor(self, entries: Mapping[Cluster, ClusterRegistration]) -> Cluster | None:
-        """Return the joined cluster that the local options change. An earlier release has not stored `_former_cluster`."""
+        """Return the joined cluster that the local options change. Earlier releases did not store that cluster."""
         if self._former_cluster is not None:
-            candidates = [self._former_cluster] if self._former_cluster in entries and self._former_cluster != self.local else []
+            candidates = (
+                [self._former_cluster] if self._former_cluster in entries and self._former_cluster != self.local else []
+            )
         else:
             candidates = [] if self.local in entries else [old for old in entries if old.name == self.local.name]
         for former in sorted(candidates, key=str):
@@ -168,7 +172,7 @@ class ClusterState:
 
     def joined_peers(self) -> dict[PeerName, Cluster]:
         """Return the known peers of the joined clusters."""
-        joined = set(self.joined)
+        joined = set(self.joined_clusters)
         return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
 
     def departed_peers(self) -> set[PeerName]:
@@ -271,7 +275,7 @@ class ClusterState:
 
     def option_change_conflict(self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]) -> str | None:
         """Return why new options would disconnect a joined cluster, or None. `changed` is None without a name."""
-        if not self.joined:
+        if not self.joined_clusters:
             return None
         if changed is None or not changed.is_compatible_with_previous(self.local):
             return "this cluster is joined to other clusters; run `weave cluster leave` first"
@@ -280,7 +284,7 @@ class ClusterState:
         restarted = ClusterState(changed, network_ranges, self.registry)
         restarted.set_former_cluster(self.local)
         restarted.update({})
-        for cluster in self.joined:
+        for cluster in self.joined_clusters:
             version = restarted._latest_name_and_ranges(cluster) or cluster
             if restarted._find_conflict(version, ()) is not None:
                 return (

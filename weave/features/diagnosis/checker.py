@@ -39,7 +39,7 @@ from weave.features.diagnosis.conclusion import (
     has_unexplained_loss,
     is_path_working,
 )
-from weave.features.diagnosis.facts import ArpReplies, ComparedRouterSettings
+from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.names import stale_record_findings
@@ -110,7 +110,7 @@ class HostCheckResponse(NamedTuple):
     """The findings and settings of another host."""
 
     findings: Sequence[Finding]
-    settings: ComparedRouterSettings | None
+    settings: HostSettingsToCompare | None
 
 
 class Checker:
@@ -374,7 +374,7 @@ class Checker:
         """Check all hosts and return the merged findings."""
         status = self._status()
         local: list[Finding] = []
-        settings: dict[str, ComparedRouterSettings] = {}
+        settings: dict[str, HostSettingsToCompare] = {}
         arp_replies: dict[str, ArpReplies] = {}
         host = status.nickname
 

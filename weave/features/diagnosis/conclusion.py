@@ -115,7 +115,7 @@ def _find_exceeded_connection_limits(paths: Sequence[PathResult], findings: Sequ
     errors = [finding for finding in findings if finding.is_broken]
     if not errors or not all(error.subject == PACKETS or error.has_code(codes.LARGE_SEGMENTS_LOST) for error in errors):
         return []
-    return _collect_as_warnings(paths, codes.CONNECTION_LIMIT)
+    return _steps_to_warnings(paths, codes.CONNECTION_LIMIT)
 
 
 def _find_mac_filters(paths: Sequence[PathResult], findings: Sequence[Finding]) -> list[Finding]:
@@ -127,11 +127,11 @@ def _find_mac_filters(paths: Sequence[PathResult], findings: Sequence[Finding]) 
     )
     is_unexplained = all(error.subject == PACKETS or error.has_code(codes.FIREWALL_MAY_DROP) for error in errors)
     if paths[0].trace.source.record is None and is_stopped_at_ingress and is_unexplained:
-        return _collect_as_warnings(paths, codes.FIREWALL_FILTERS_MAC)
+        return _steps_to_warnings(paths, codes.FIREWALL_FILTERS_MAC)
     return []
 
 
-def _collect_as_warnings(paths: Sequence[PathResult], finding_type: FindingType) -> list[Finding]:
+def _steps_to_warnings(paths: Sequence[PathResult], finding_type: FindingType) -> list[Finding]:
     return merge_findings(
         replace(step, severity=WARNING, host=direction.host)
         for path in paths
@@ -249,7 +249,7 @@ def _path_findings(path: PathResult) -> list[Finding]:
     if root_cause is None:
         return [*causes, *lost, *tests]
     return [
-        *(_attach_symptom(cause, symptoms[0]) if cause is root_cause else cause for cause in causes),
+        *(_add_symptom_as_evidence(cause, symptoms[0]) if cause is root_cause else cause for cause in causes),
         *(finding for finding in (*lost, *tests) if finding not in symptoms),
     ]
 
@@ -291,7 +291,7 @@ def _likeliest_cause(causes: Sequence[Finding]) -> Finding | None:
     return next(iter(errors or suspects), None)
 
 
-def _attach_symptom(cause: Finding, symptom: Finding) -> Finding:
+def _add_symptom_as_evidence(cause: Finding, symptom: Finding) -> Finding:
     """Return a root cause with a symptom as its evidence. The cause is at least as severe as the symptom."""
     measurement = symptom.evidence if symptom.subject == QUALITY else ""
     is_confirmed = cause.has_code(codes.TBF_BURST_TOO_SMALL) and symptom.has_code(codes.LARGE_REPLIES_NOT_TESTED)

@@ -115,7 +115,7 @@ class HostNetnsFacts:
     """The route to the remote host; None if both containers are on this host."""
     egress_route: RouteLookup | None = None
     """The route for container packets to an external address; None if the address is on the weave network."""
-    dead_devices: frozenset[str] = frozenset()
+    devices_without_carrier: frozenset[str] = frozenset()
     """The interfaces without a carrier, and the bridges without ports."""
     container_bridges: frozenset[str] = frozenset()
     """The bridges of other programs whose ports are all veths."""
@@ -210,7 +210,7 @@ class ArpReplies:
 
 
 @dataclass(frozen=True, slots=True)
-class VipNeighbours:
+class VipArpReplies:
     """The MACs that answer on one interface for a VIP, and for the underlay IP of the VIP's owner."""
 
     vip: IPAddress
@@ -275,7 +275,7 @@ class HostFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class ComparedRouterSettings:
+class HostSettingsToCompare:
     """The settings of one router that `weave check` compares between hosts."""
 
     vxlan_port: int

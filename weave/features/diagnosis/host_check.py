@@ -12,7 +12,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.config.settings import Settings
 from weave.errors import WeaveError
-from weave.features.diagnosis.facts import ArpReplies, ComparedRouterSettings, ContainerFacts, HostFacts, SpoofedSource
+from weave.features.diagnosis.facts import ArpReplies, ContainerFacts, HostFacts, HostSettingsToCompare, SpoofedSource
 from weave.features.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
@@ -127,14 +127,14 @@ class HostChecker:
         hosts = {name: address for address, name in peer_underlay_ips(status).items() if name}
         return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
 
-    async def read_shared_settings(self, status: RouterStatus) -> ComparedRouterSettings:
+    async def read_shared_settings(self, status: RouterStatus) -> HostSettingsToCompare:
         """Return the settings that must match those of other hosts."""
         settings = self._settings
         macs = await trio.to_thread.run_sync(underlay_macs, list(peer_underlay_ips(status)))
         spare_macs = await trio.to_thread.run_sync(nic_macs)
         defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
         domain = "" if settings.no_dns else settings.dns_domain
-        return ComparedRouterSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
+        return HostSettingsToCompare(settings.vxlan_port, domain, macs, spare_macs, defaults)
 
     async def _gather_facts_after_repair(self, status: RouterStatus) -> HostFacts:
         """Read this host's state. If it shows drift that the router can repair, repair it and read the state again."""

@@ -207,7 +207,7 @@ class LanPathChecker:
             ),
             "o": "lan",
         }
-        async with self._paths.slots:
+        async with self._paths.probe_limiter:
             with trio.move_on_after(TIMEOUT_S), suppress(WireError):
                 body = await (self.respond(request) if peer.is_self else self._calls.call(peer.name, request))
                 for packets in messages.decode_probe_results(body):

@@ -29,7 +29,7 @@ class LinkQualityMeter:
     ) -> None:
         self._status = status
         self._measure = measure or measure_links
-        self._without_ping: set[str] = set()
+        self._hosts_ignoring_ping: set[str] = set()
         """Hosts that do not answer echo requests, although their links work."""
 
     async def measure(
@@ -43,8 +43,8 @@ class LinkQualityMeter:
             if are_links_changing(before, status) or not any(burst.small_replies for burst in bursts.values()):
                 bursts = await self._measure(status, is_initiator=is_initiator)
         unresponsive = {name for name, burst in bursts.items() if not burst.has_replies}
-        self._without_ping &= unresponsive
-        if unresponsive - self._without_ping:
+        self._hosts_ignoring_ping &= unresponsive
+        if unresponsive - self._hosts_ignoring_ping:
             status, bursts = await self._remeasure_after_failover(status, bursts, is_initiator=is_initiator)
         return status, bursts
 
@@ -62,7 +62,7 @@ class LinkQualityMeter:
                 if _link_modes(now) != _link_modes(status) and not _is_sleeve_starting(now):
                     break
             return now, await self._measure(now, is_initiator=is_initiator)
-        self._without_ping |= {name for name, burst in bursts.items() if not burst.has_replies}
+        self._hosts_ignoring_ping |= {name for name, burst in bursts.items() if not burst.has_replies}
         return self._status(), bursts
 
 

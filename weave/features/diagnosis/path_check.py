@@ -72,7 +72,7 @@ class PathChecker:
         components: ComponentRegistry,
     ) -> None:
         self._components, self._servers = components, CachedResult(components.virtual_servers)
-        self.slots = trio.CapacityLimiter(MAX_PROBES)
+        self.probe_limiter = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
         self._prober = prober
         self._reader = reader
@@ -100,7 +100,7 @@ class PathChecker:
         """Probe `flows` from `src` to `dst`, and return the results without a trace."""
 
         async def send(flow: Flow) -> tuple[list[ProbeResult], list[Finding]]:
-            async with self.slots:
+            async with self.probe_limiter:
                 return await self._probe_flow(
                     status, src, dst, replace(flow, includes_dns_lookup=flow.includes_dns_lookup and flow is flows[0])
                 )

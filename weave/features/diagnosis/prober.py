@@ -435,10 +435,10 @@ class ContainerProber:
             outcomes = await _send_probes(attempts, padding)
             here = _omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
         # The load balancer drops a backend's reset, so that the client retries at another backend.
-        is_refused = {*counter.answers.values()} == {REFUSED} and not any(outcome.status for outcome in outcomes)
+        is_refused = {*counter.probe_outcomes.values()} == {REFUSED} and not any(outcome.status for outcome in outcomes)
         if is_reply_filtered or (is_refused and flow.is_explicit_port):
             outcomes = [
-                outcome if outcome.status else replace(outcome, status=counter.answers.get(mark, ""))
+                outcome if outcome.status else replace(outcome, status=counter.probe_outcomes.get(mark, ""))
                 for mark, outcome in zip(probe.probe_ids, outcomes, strict=True)
             ]
         remote, target = (
@@ -479,7 +479,7 @@ class ContainerProber:
     async def _call_capture_server(self, dst: TraceEndpoint, request: Mapping[str, Plain]) -> Body:
         """Send a capture request to the router of the endpoint `dst`, which may be this router."""
         peer = PeerName(dst.peer)
-        calls = self._capture_server.calls if peer in self._peers.joined else self._rpc
+        calls = self._capture_server.calls if peer in self._peers.joined_peers else self._rpc
         return await (self._capture_server.respond(request) if dst.is_local else calls.call(peer, request))
 
 

@@ -78,7 +78,7 @@ class DiagnosisService:
 
     def refusal_counts(self) -> Counter[str]:
         """Return the number of dropped RPC messages, by reason."""
-        return sum((calls.refused for calls in self.calls.values()), Counter[str]())
+        return sum((calls.rejection_counts for calls in self.calls.values()), Counter[str]())
 
     async def run(self) -> None:
         """Handle the requests of other routers until cancelled."""

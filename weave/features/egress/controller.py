@@ -115,7 +115,9 @@ class EgressBypassDetector:
         """Check whether each container in `egress_ips` routes through weave, unless a cached result is valid."""
         now = trio.current_time()
         due = dict[str, list[ContainerAttachment]]()
-        self._bypass_by_container = {container: result for container, result in self._bypass_by_container.items() if container in egress_ips}
+        self._bypass_by_container = {
+            container: result for container, result in self._bypass_by_container.items() if container in egress_ips
+        }
         for attachment in attachments:
             if (
                 attachment.container in egress_ips
@@ -128,7 +130,9 @@ class EgressBypassDetector:
                 results = [await routes_through_weave(interface, egress_ips[container]) for interface in interfaces]
             except OutOfResources:
                 continue  # the previous result stays, and the lookup is still due
-            self._bypass_by_container[container] = (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
+            self._bypass_by_container[container] = (
+                (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
+            )
 
 
 class Egress:
@@ -183,7 +187,7 @@ class Egress:
         """The IPs of the containers that were known when the tables were described."""
         self._create_reconcilers()
         self._inbound_recovery = InboundRecovery(self._tables, containers.attachments)
-        vips.handover.on_udp_imported.subscribe(self._inbound_recovery.recover_all)
+        vips.handover.on_udp_imported.subscribe(self._inbound_recovery.reread_all_clients)
         self._tables.on_applied.subscribe(self._on_tables_applied)
         datapath.restore_table_before_snat(self._tables)
         vips.subscribe(self.trigger)
@@ -241,7 +245,7 @@ class Egress:
             virtual_servers=lambda: [
                 VirtualServer("an egress IP", ip_address(row["Address"]), is_external=True) for row in self.reports()
             ],
-            refusal_counts=lambda: +Counter({"malformed egress rule": self._replica.refused}),
+            refusal_counts=lambda: +Counter({"malformed egress rule": self._replica.rejection_counts}),
         )
 
     # --- operations ----------------------------------------------------------------------------------------------
@@ -308,7 +312,10 @@ class Egress:
         endpoint = attachment_to_endpoint(attachment)
         if select_egress_ips(self._rules.live_values().values(), endpoint) is None:
             return
-        self._attaching_containers[attachment.container, attachment.interface] = endpoint, trio.current_time() + ATTACH_TIMEOUT_S
+        self._attaching_containers[attachment.container, attachment.interface] = (
+            endpoint,
+            trio.current_time() + ATTACH_TIMEOUT_S,
+        )
         await self._tables.apply()
         if self._is_frozen:
             await self._tables.nft_client.load(
@@ -372,7 +379,9 @@ class Egress:
                 self._compaction.trigger()
 
     async def _compact_rules(self) -> None:
-        if not self._rule_cache.has_provisional_rules:  # a stored rule must outlast a provisional rule that supersedes it
+        if (
+            not self._rule_cache.has_provisional_rules
+        ):  # a stored rule must outlast a provisional rule that supersedes it
             await self._replica.compact()
 
     async def _run_after_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -404,7 +413,9 @@ class Egress:
         before = self._applied_contents
         self._applied_contents = self._desired_contents
         self._applied_containers = self._desired_containers
-        attaching = {address.ip for endpoint, _ in self._attaching_containers.values() for address in endpoint.addresses}
+        attaching = {
+            address.ip for endpoint, _ in self._attaching_containers.values() for address in endpoint.addresses
+        }
         self._inbound_recovery.set_state(self._applied_contents or EgressTableContents(), attaching)
         if self._applied_contents is not None:
             self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_CONTAINER, "", None))
@@ -429,7 +440,9 @@ class Egress:
 
         return EgressTableContents(
             gateway_macs={
-                client.address.ip: gateway(client) for client in all_clients if client.endpoint.peer in (None, self._local_peer)
+                client.address.ip: gateway(client)
+                for client in all_clients
+                if client.endpoint.peer in (None, self._local_peer)
             },
             snat_addresses={
                 client.address.ip: client.egress_ip
@@ -463,13 +476,19 @@ class Egress:
             self._vips.owned_vips().difference(former_ips).union(self._vips.requested_vips())
         )  # adopted VIPs are requested late
         return StaleEntryFilter(
-            build_stale_conntrack_filter(state, former_ips, vips.difference(self._vip_requests), self._applied_containers),
+            build_stale_conntrack_filter(
+                state, former_ips, vips.difference(self._vip_requests), self._applied_containers
+            ),
             former_ips.union(state.egress_ips, filter(None, state.egress_ips.values())),
         )
 
     async def _reconcile_source_routing(self) -> None:
-        if not self._is_frozen and self._applied_contents == self._desired_contents:  # otherwise the next load triggers another pass
-            sync_source_routing_rules(self._applied_contents.source_routes if self._applied_contents else (), self._bridge.name)
+        if (
+            not self._is_frozen and self._applied_contents == self._desired_contents
+        ):  # otherwise the next load triggers another pass
+            sync_source_routing_rules(
+                self._applied_contents.source_routes if self._applied_contents else (), self._bridge.name
+            )
 
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.
@@ -503,7 +522,9 @@ class Egress:
         now = trio.current_time()
         attached = {(endpoint.container, endpoint.interface) for endpoint in local}
         self._attaching_containers = {
-            key: pending for key, pending in self._attaching_containers.items() if key not in attached and now < pending[1]
+            key: pending
+            for key, pending in self._attaching_containers.items()
+            if key not in attached and now < pending[1]
         }
         return find_clients(
             self._rules.live_values().values(),

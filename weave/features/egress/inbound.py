@@ -98,7 +98,7 @@ class InboundRecovery:
         self._tracked_clients = (self._tracked_clients | attaching) & state.gateway_macs.keys()
         self.reconciler.trigger()
 
-    def recover_all(self) -> None:
+    def reread_all_clients(self) -> None:
         """Read the connections of all local clients again."""
         self._tracked_clients = set()
         self.reconciler.trigger()

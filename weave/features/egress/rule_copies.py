@@ -73,7 +73,11 @@ class RuntimeEgressRuleCache:
     def remove_unconfirmed_rules(self, reachable: Collection[PeerName]) -> None:
         """Remove the provisional rules that the sync with these hosts would have confirmed."""
         if any(peer != self._local_peer for peer in reachable):
-            removed = [address for address, author in self._provisional_rule_authors.items() if author in {*reachable, self._local_peer}]
+            removed = [
+                address
+                for address, author in self._provisional_rule_authors.items()
+                if author in {*reachable, self._local_peer}
+            ]
             for address in removed:
                 self._remove_provisional(address)
             self.cache_rules(removed)

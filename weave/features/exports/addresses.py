@@ -114,5 +114,7 @@ class ClusterSetIps:
             self._reservation_counts.subtract(old)
             changed += [*old, *new]
         self._reservation_counts = +self._reservation_counts
-        self._reserve_address([(address, frozenset({PSEUDO_PEER} if address in self._reservation_counts else ())) for address in changed])
+        self._reserve_address(
+            [(address, frozenset({PSEUDO_PEER} if address in self._reservation_counts else ())) for address in changed]
+        )
         self.on_changed(keys)

@@ -114,7 +114,9 @@ class Exports:
             capabilities={ALLOCATES: True} if self._addresses.can_allocate else {},
             peers_changed=lambda _reachable: self.hosts_changed(),
             containers_changed=self.publisher.reconciler.trigger,
-            refusal_counts=lambda: +Counter({"malformed export": self.table.refused + replica.refused}),
+            refusal_counts=lambda: (
+                +Counter({"malformed export": self.table.rejection_counts + replica.rejection_counts})
+            ),
         )
 
     @property
@@ -175,7 +177,11 @@ class Exports:
             self._reconciler.trigger_at(self._peers.next_expiry_time(now))
         connected = {cluster for peer, cluster in members.items() if peer in reachable}
         return ClusterSet(
-            self._dependencies.local_peer, members, reachable, recent, frozenset(self._dependencies.joined_clusters()) - connected
+            self._dependencies.local_peer,
+            members,
+            reachable,
+            recent,
+            frozenset(self._dependencies.joined_clusters()) - connected,
         )
 
     def _update_import(self, key: str) -> None:
@@ -189,13 +195,18 @@ class Exports:
         if service is not None:
             self._imports[key] = service
         addresses = [] if service is None else self._clusterset_ips_of(key, service)
-        self._dependencies.set_pools(key, {} if service is None else state.build_import_pools(service, addresses, self._cluster_set))
+        self._dependencies.set_pools(
+            key, {} if service is None else state.build_import_pools(service, addresses, self._cluster_set)
+        )
         if (record_store := self._dependencies.record_store) is None:
             return
         if is_kubernetes_service(key):
             assert record_store.clusterset is not None, "the cluster has a name"
             record_store.clusterset.put(
-                key, None if service is None else state.build_clusterset_dns_data(key, service, addresses, self._cluster_set)
+                key,
+                None
+                if service is None
+                else state.build_clusterset_dns_data(key, service, addresses, self._cluster_set),
             )
         else:
             name, _, cluster = key.partition(".")
@@ -231,7 +242,9 @@ class Exports:
     def _virtual_servers(self) -> Iterator[VirtualServer]:
         for key, service in sorted(self._imports.items()):
             for address in self._clusterset_ips_of(key, service):
-                yield findings.virtual_server(key, address, state.build_import_pools(service, [address], self._cluster_set))
+                yield findings.virtual_server(
+                    key, address, state.build_import_pools(service, [address], self._cluster_set)
+                )
 
     def _explain_destination(self, _client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         for key, service in self._imports.items():

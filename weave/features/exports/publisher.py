@@ -99,9 +99,15 @@ class ExportPublisher:
         async with self._lock:
             if message.get_bool("begins"):
                 self._exports_seen_in_sync = set()
-            self._exports_seen_in_sync = (self._exports_seen_in_sync | documents.keys()).difference(message.get_strings("gone"))
+            self._exports_seen_in_sync = (self._exports_seen_in_sync | documents.keys()).difference(
+                message.get_strings("gone")
+            )
             ends = bool(message.get_bool("ends"))
-            gone = {*self._exports, *self.refused} - self._exports_seen_in_sync if ends else set(message.get_strings("gone"))
+            gone = (
+                {*self._exports, *self.refused} - self._exports_seen_in_sync
+                if ends
+                else set(message.get_strings("gone"))
+            )
             await self._store_exports(documents, gone)
             self._has_all_exports |= ends
         return {"complete": self._has_all_exports, "refused": dict(self.refused)}

@@ -81,8 +81,15 @@ class FlowCache:
 
     def report(self) -> FlowCacheReport:
         """Return whether the cache is on, or why it is off."""
-        flows, packets = (0, 0) if self._loaded_cache is None else (len(self._loaded_cache.entries), self._loaded_cache.packets)
-        return {"Enabled": not self._disabled_reason, "Reason": self._disabled_reason, "Flows": flows, "Packets": packets}
+        flows, packets = (
+            (0, 0) if self._loaded_cache is None else (len(self._loaded_cache.entries), self._loaded_cache.packets)
+        )
+        return {
+            "Enabled": not self._disabled_reason,
+            "Reason": self._disabled_reason,
+            "Flows": flows,
+            "Packets": packets,
+        }
 
     def _collect_metrics(self) -> Iterator[Sample]:
         if (report := self.report())["Enabled"]:
@@ -118,7 +125,9 @@ class FlowCache:
             if self._loaded_cache is None and self._busy_port_detector.busy_ports:
                 await self._load_programs()
             if self._loaded_cache is not None:
-                await self._loaded_cache.reconcile(self._ports(), self._busy_port_detector.busy_ports, trio.current_time())
+                await self._loaded_cache.reconcile(
+                    self._ports(), self._busy_port_detector.busy_ports, trio.current_time()
+                )
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "

@@ -113,24 +113,24 @@ class FlowStore:
         """The current flows, indexed by their nftables set key."""
         self.removed_flows: list[CountedFlow] = []
         """Flows of removed containers whose address now belongs to another container."""
-        self.last_totals: Totals = {}
+        self.last_counter_totals: Totals = {}
         """The kernel's counters at the last reading."""
 
     def set_baseline(self, totals: Totals) -> None:
         """Set the counters from which the next `add_counter_deltas` computes the increase."""
-        self.last_totals = totals
+        self.last_counter_totals = totals
 
     def add_counter_deltas(self, totals: Totals, now: float) -> None:
         """Add the increase of the kernel's flow counters since the previous poll to the stored flows."""
         for name, counted in totals.items():
-            seen = self.last_totals.get(name, {})
+            seen = self.last_counter_totals.get(name, {})
             for key, total in counted.items():
                 before = seen.get(key, 0)
                 if total != before:  # a smaller total belongs to a new element
                     self._add_to_flow(
                         name[:-1], key, now, total - before if total > before else total, is_new=not before
                     )
-        self.last_totals = totals
+        self.last_counter_totals = totals
         self._expire_flows(now)
 
     def add_flow_cache_bytes(self, cached: Mapping[FiveTuple, int], now: float) -> None:
@@ -139,7 +139,7 @@ class FlowStore:
         Call this after `add_counter_deltas`.
         """
         for (source, destination, protocol, source_port, destination_port), byte_count in cached.items():
-            counted = self.last_totals.get("carried4" if len(source) == 4 else "carried6", {})
+            counted = self.last_counter_totals.get("carried4" if len(source) == 4 else "carried6", {})
             request = encode_flow_key(source, destination, protocol, destination_port)
             key = request if request in counted else encode_flow_key(destination, source, protocol, source_port)
             if key in counted:
@@ -148,9 +148,9 @@ class FlowStore:
     def clear_counter_baselines(self, name: str, keys: Iterable[bytes]) -> None:
         """Forget the last counter values of these flows, after the flows were deleted from the nftables set `name`."""
         deleted = set(keys)
-        self.last_totals = {
-            **self.last_totals,
-            name: {key: total for key, total in self.last_totals[name].items() if key not in deleted},
+        self.last_counter_totals = {
+            **self.last_counter_totals,
+            name: {key: total for key, total in self.last_counter_totals[name].items() if key not in deleted},
         }
 
     def reports(self, now: float, since_s: float, host: str) -> list[FlowReport]:

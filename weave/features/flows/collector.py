@@ -277,7 +277,7 @@ class FlowCollector:
         totals = read_counters()
         if totals is None:
             return  # another program has just deleted the table, and `ManagedTable` restores it
-        idle = select_counters_to_evict(totals, store.last_totals)
+        idle = select_counters_to_evict(totals, store.last_counter_totals)
         now = self._read_at = time.monotonic()
         store.add_counter_deltas(totals, now)
         store.add_flow_cache_bytes(take_cached_bytes, now)

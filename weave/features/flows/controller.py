@@ -62,7 +62,7 @@ class FlowController:
             name="flows",
             tasks=(self.run,),
             message_handlers={KIND: self.calls.receive_message},
-            refusal_counts=lambda: self.calls.refused,
+            refusal_counts=lambda: self.calls.rejection_counts,
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

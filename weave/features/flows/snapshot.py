@@ -35,7 +35,9 @@ def encode_store(store: FlowStore) -> str:
         ]
         for flow in (*store.removed_flows, *store.flows.values())
     ]
-    seen = {name: {key.hex(): total for key, total in totals.items()} for name, totals in store.last_totals.items()}
+    seen = {
+        name: {key.hex(): total for key, total in totals.items()} for name, totals in store.last_counter_totals.items()
+    }
     return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows})
 
 

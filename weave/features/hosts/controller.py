@@ -87,7 +87,12 @@ class HostAddressController:
             name="host addresses",
             recover=self._recover,
             warnings=self._warnings,
-            tasks=(self._watch_address_changes, self._publish_reconciler.run, self._merge_reconciler.run, self._await_sync),
+            tasks=(
+                self._watch_address_changes,
+                self._publish_reconciler.run,
+                self._merge_reconciler.run,
+                self._await_sync,
+            ),
             capabilities={FEATURE: encode_addresses(self._local_addresses)},
             peers_changed=lambda _reachable: self._merge_reconciler.trigger(),
         )

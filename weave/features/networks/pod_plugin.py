@@ -84,7 +84,9 @@ class PodCniPlugin:
                 failures.append(str(exc))
         kept = frozenset(record.key for record in self._secondary_interfaces.records())
         try:
-            await self._weave_plugin.garbage_collect(replace(call, conf=replace(call.conf, valid_attachments=valid | kept)))
+            await self._weave_plugin.garbage_collect(
+                replace(call, conf=replace(call.conf, valid_attachments=valid | kept))
+            )
         except WeaveError as exc:
             failures.append(str(exc))
         return raise_gc_failures(failures)

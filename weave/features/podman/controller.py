@@ -64,7 +64,9 @@ class PodmanController:
         """Stop gossiping the networks that Podman has removed, which frees their subnets."""
         now = trio.current_time()
         self._new_network_deadlines = {
-            key: expiry for key, expiry in self._new_network_deadlines.items() if now < expiry and not self._has_network_file(key)
+            key: expiry
+            for key, expiry in self._new_network_deadlines.items()
+            if now < expiry and not self._has_network_file(key)
         }
         for key in self._networks.registry.podman_entries:
             if not self._has_network(key):

@@ -35,7 +35,9 @@ class HealthLogs:
             if container in containers and path.parent.is_dir()  # a restarted container has a new conmon
         }
         self._conmon_search_counts = {
-            container: self._conmon_search_counts.get(container, 0) + 1 for container in containers if container not in self._log_paths
+            container: self._conmon_search_counts.get(container, 0) + 1
+            for container in containers
+            if container not in self._log_paths
         }
         if any(count <= MAX_SEARCHES for count in self._conmon_search_counts.values()):
             self._log_paths |= {container: path for container, path in self._list_logs() if container in containers}

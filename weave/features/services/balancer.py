@@ -70,10 +70,10 @@ class ClientBalancer:
         self._containers = containers
         self._container_addresses = container_addresses
         self.tables = ClientBalancerTables()
-        self.host_client = LoadBalancerTable(
+        self.host_client_table = LoadBalancerTable(
             "services-host", SERVICES, impact="processes of this host cannot reach services"
         )
-        self.inbound = LoadBalancerTable(
+        self.routed_client_table = LoadBalancerTable(
             "services-inbound", INBOUND, impact="routed clients cannot reach services through this host"
         )
         self.backends = BackendTracker()
@@ -101,11 +101,11 @@ class ClientBalancer:
             changes = {**changes, **self._host_pools.pools}
         self.backends.update(self._all_pools.take_changes())
         try:
-            self.host_client.update(
-                self._assign_backend_slots(inputs.host_as_client, changes, self.host_client.frontends)
+            self.host_client_table.update(
+                self._assign_backend_slots(inputs.host_as_client, changes, self.host_client_table.frontends)
             )
         finally:
-            self.inbound.update(assign_changed_pools(self._routed_pools.take_changes()))
+            self.routed_client_table.update(assign_changed_pools(self._routed_pools.take_changes()))
         if inputs.has_all_backends and before is not None and not before.has_all_backends:
             self.tables.invalidate()
             self._reported_backends.clear()
@@ -124,7 +124,7 @@ class ClientBalancer:
             )
         if self.backends.former_backends:
             self.backends.prune_removed_containers(self._container_addresses())
-        if self.backends.must_scan:
+        if self.backends.needs_conntrack_scan:
             await self._end_stale_connections()
         await self.tables.remove_empty_tables()  # only now, because the scan covers only the containers with a table
 
@@ -140,7 +140,7 @@ class ClientBalancer:
         backends = self._state.backends(name)
         hosts = inputs.hosts
         if service is None:
-            imported = self._state.imported.get(name, {})
+            imported = self._state.imported_pools.get(name, {})
             self._all_pools.set_pools(name, imported)
             self._routed_pools.set_pools(name, {})
             for subnets, registry in (
@@ -182,7 +182,7 @@ class ClientBalancer:
                         service, subnets, self._state.backends(name), self._inputs.hosts, has_external_ips=True
                     ),
                 )
-            for name, imported in self._state.imported.items():
+            for name, imported in self._state.imported_pools.items():
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
         return self._container_pools[subnets]
 
@@ -208,8 +208,8 @@ class ClientBalancer:
     async def _end_stale_connections(self) -> None:
         assert self._inputs is not None
         for table in (
-            self.host_client,
-            self.inbound,
+            self.host_client_table,
+            self.routed_client_table,
         ):  # outdated rules would create the deleted conntrack entries again
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await table.wait_until_applied()

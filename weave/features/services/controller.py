@@ -124,7 +124,7 @@ class ServiceController:
         self._nursery: trio.Nursery | None = None
         """Owns the health checks with a long timeout; None during the first round of health checks."""
         self._published_backends: dict[str, tuple[Backend, ...]] = {}
-        self._has_checked = False
+        self._has_first_health_results = False
         """Whether the first round of health checks is over. No backend is published before."""
         self._peers = RecentlyReachablePeers()
         self._down_since: dict[str, float] = {}
@@ -168,7 +168,9 @@ class ServiceController:
         vips.drain.on_changed.subscribe(self.drain_host)
         vips.drain.services.subscribe(self.reports)
         vips.drain.count_backend_connections.subscribe(self._count_backend_connections)
-        vips.controller.handover.on_incoming.subscribe(self._balancer.inbound.drop_untracked_during_handover)
+        vips.controller.handover.on_incoming.subscribe(
+            self._balancer.routed_client_table.drop_untracked_during_handover
+        )
         vips.controller.handover.on_udp_imported.subscribe(self._rebalance_imported_flows)
         exposure.on_addresses.subscribe(lambda _addresses: self.containers_changed())
 
@@ -196,9 +198,9 @@ class ServiceController:
             refusal_counts=lambda: (
                 +Counter(
                     {
-                        "malformed service": self._definitions.refused
-                        + self._backends.refused
-                        + self._drains.replica.refused
+                        "malformed service": self._definitions.rejection_counts
+                        + self._backends.rejection_counts
+                        + self._drains.replica.rejection_counts
                     }
                 )
             ),
@@ -220,8 +222,8 @@ class ServiceController:
         if service is not None and self._synced_at < inf:
             try:
                 await self._sync.reconcile_now()
-                await self._balancer.host_client.wait_until_applied()
-                await self._balancer.inbound.wait_until_applied()
+                await self._balancer.host_client_table.wait_until_applied()
+                await self._balancer.routed_client_table.wait_until_applied()
                 if service.external_ips:
                     await self._vips.dnat.reconciler.reconcile_now()
             except WeaveError as exc:
@@ -275,7 +277,7 @@ class ServiceController:
 
     def advertised_ips(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
         """Return two lists: the service IPs to advertise by BGP, and (name, IP) of services with no local backend."""
-        local = self._balancer.inbound.vips_with_backend(
+        local = self._balancer.routed_client_table.vips_with_backend(
             backend.address
             for backends in self._state.backend_table.published_by(self._local_peer).values()
             for backend in backends
@@ -303,17 +305,20 @@ class ServiceController:
     def local_services(self) -> dict[str, tuple[Service, list[IPAddress]]]:
         """Return the services that have a backend on this host, each with the local backends that are up."""
         return {
-            name: (service, [backend.address for backend in self._published_backends[name] if backend.state == BackendState.UP])
+            name: (
+                service,
+                [backend.address for backend in self._published_backends[name] if backend.state == BackendState.UP],
+            )
             for name, service in self._state.services_by_name(self._published_backends).items()
         }
 
     def set_imported_pools(self, name: str, pools: Pools) -> None:
         """Set the backend pools of a service imported from joined clusters. If `pools` is empty, remove the service."""
-        if pools != self._state.imported.pop(name, {}):
+        if pools != self._state.imported_pools.pop(name, {}):
             self._changed_services.add(name)
             self._sync.trigger()
         if pools:
-            self._state.imported[name] = pools
+            self._state.imported_pools[name] = pools
 
     async def wait_until_ready(self) -> None:
         """Wait until all local backends are health-checked and the load balancer tables have been reconciled once."""
@@ -322,7 +327,9 @@ class ServiceController:
     async def wait_until_services_reachable(self, attachment: ContainerAttachment) -> None:
         """Wait until a new container can reach services, for at most `ATTACH_TIMEOUT_S`."""
         definitions = self._state.definitions
-        if attachment.netns is not None and (self._state.imported or any(map(definitions.get, definitions.all_keys()))):
+        if attachment.netns is not None and (
+            self._state.imported_pools or any(map(definitions.get, definitions.all_keys()))
+        ):
             with trio.move_on_after(ATTACH_TIMEOUT_S):
                 await self._is_ready.wait()
                 await self._balancer.apply_to_container(attachment.container)
@@ -331,7 +338,7 @@ class ServiceController:
 
     def containers_changed(self) -> None:
         """Reselect the backends and reconcile the load balancers after a container or a bridge address changes."""
-        if self._state.definitions.all_keys() or self._state.imported:
+        if self._state.definitions.all_keys() or self._state.imported_pools:
             self._reselect_all_backends()
             self._sync.trigger()
 
@@ -375,7 +382,7 @@ class ServiceController:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Health-check the local backends and keep the load balancer tables up to date, until cancelled."""
         async with trio.open_nursery() as nursery:
-            for table in (self._balancer.host_client, self._balancer.inbound):
+            for table in (self._balancer.host_client_table, self._balancer.routed_client_table):
                 table.adopt_existing_table()
                 nursery.start_soon(table.run)
             nursery.start_soon(self._balancer.tables.conntrack.run)
@@ -409,13 +416,13 @@ class ServiceController:
         )
         self._local_backends.select_backends(names, services, attachments, self._container_hostnames)
         self._checks.trigger_at(self._local_backends.next_check_at)
-        if self._has_checked:
+        if self._has_first_health_results:
             self._publish_backends()
 
     async def _check_backends(self) -> None:
         await self._local_backends.run_due_health_checks(self._nursery, self._checks.trigger)
         self._checks.trigger_at(self._local_backends.next_check_at)
-        self._has_checked = True
+        self._has_first_health_results = True
         self._publish_backends()
 
     def _publish_backends(self) -> None:
@@ -451,7 +458,7 @@ class ServiceController:
         self._changed_services = set()
         if self._last_pool_inputs != (inputs, failed):
             self._last_pool_inputs = inputs, failed
-            names.update(self._state.definitions.all_keys(), self._state.imported)
+            names.update(self._state.definitions.all_keys(), self._state.imported_pools)
         for name in names:
             since = self._down_since.pop(name, now)
             if self._state.definitions.get(name) and hosts.reachable.isdisjoint(self._state.serving_hosts(name)):
@@ -486,7 +493,9 @@ class ServiceController:
 
     def _usable_hosts(self) -> UsableBackendHosts:
         reachable = self._peers.reachable
-        return UsableBackendHosts(self._local_peer, reachable | {self._local_peer}, self._peers.update(reachable, trio.current_time()))
+        return UsableBackendHosts(
+            self._local_peer, reachable | {self._local_peer}, self._peers.update(reachable, trio.current_time())
+        )
 
     def _have_all_hosts_reported_backends(self) -> bool:
         """Return whether all hosts that own IP ranges have reported their backends, or the wait has timed out."""

@@ -54,13 +54,19 @@ class LocalBackends:
     @property
     def are_all_checked(self) -> bool:
         """Return whether every backend has had a health check."""
-        return all(member.health.is_checked for members in self._backends_by_service.values() for member in members.values())
+        return all(
+            member.health.is_checked for members in self._backends_by_service.values() for member in members.values()
+        )
 
     @property
     def next_check_at(self) -> float:
         """Return the time at which the next health check is due."""
         return min(
-            (member.health.next_check_at for members in self._backends_by_service.values() for member in members.values()),
+            (
+                member.health.next_check_at
+                for members in self._backends_by_service.values()
+                for member in members.values()
+            ),
             default=inf,
         )
 
@@ -84,7 +90,9 @@ class LocalBackends:
                     continue
                 networks = [address.network for address in service.addresses]
                 for ip in [address.ip for address in attachment.addresses if address.network in networks]:
-                    self._backends_by_service.setdefault(name, {})[ip] = _update_backend(before[name].get(ip), service, attachment)
+                    self._backends_by_service.setdefault(name, {})[ip] = _update_backend(
+                        before[name].get(ip), service, attachment
+                    )
 
     async def run_due_health_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
         """Run the health checks that are due.

@@ -21,7 +21,7 @@ class ServiceState:
     def __init__(self) -> None:
         self.definitions = LwwMap[str, Service](lambda winner, loser: winner.addresses != loser.addresses)
         self.backend_table = PerPeerMap[str, tuple[Backend, ...]]()
-        self.imported: dict[str, Pools] = {}
+        self.imported_pools: dict[str, Pools] = {}
         """The backend pools of the services that are imported from joined clusters. No service has such a name."""
 
     def services(self) -> Mapping[str, Service]:

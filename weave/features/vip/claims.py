@@ -27,7 +27,7 @@ class VipClaimTable:
     @property
     def invalid_entry_count(self) -> int:
         """Return the number of invalid gossip entries received."""
-        return self._claim_gossip.refused + self._host_gossip.refused
+        return self._claim_gossip.rejection_counts + self._host_gossip.rejection_counts
 
     def for_vip(self, vip: IPAddress) -> Mapping[PeerName, VipClaim]:
         """Return the claims for a VIP, by host."""

@@ -96,7 +96,7 @@ class VipController:
         self._last_owners: dict[IPAddress, PeerName] = {}
         self._moving_vips: set[IPAddress] = set()
         """The VIPs whose connections this host is handing over."""
-        self._has_left = trio.Event()
+        self._shutdown_finished = trio.Event()
         self._acquiring_vips: set[IPAddress] = set()
         self._adopted_vips: dict[IPAddress, float] = {}
         """The VIPs of the previous router process that have not been in an election yet, each with a deadline."""
@@ -138,7 +138,7 @@ class VipController:
                 () if client else explain_ownerless_vip(self.reports(), address)
             ),
             refusal_counts=lambda: (
-                rpc.refused + Counter({"malformed outside address": self._claims.invalid_entry_count})
+                rpc.rejection_counts + Counter({"malformed outside address": self._claims.invalid_entry_count})
             ),
         )
 
@@ -149,7 +149,8 @@ class VipController:
         if requests != self._requests_by_feature.get(source, {}):
             self._requests_by_feature[source] = dict(requests)
             vips = sorted(
-                {vip for requested in self._requests_by_feature.values() for vip in requested}, key=lambda ip: (ip.version, ip)
+                {vip for requested in self._requests_by_feature.values() for vip in requested},
+                key=lambda ip: (ip.version, ip),
             )
             self._merged_requests = {vip: election.merge_requests([*self._requests_for(vip)]) for vip in vips}
             self._election_reconciler.trigger()
@@ -168,7 +169,9 @@ class VipController:
 
         VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
         """
-        self.kept_vips = self.owned_vips().intersection({*vips, *self._adopted_vips}) - self._interfaces.lan.on_ipvs
+        self.kept_vips = (
+            self.owned_vips().intersection({*vips, *self._adopted_vips}) - self._interfaces.lan.ipvs_addresses
+        )
         self._kept_routes = self.bgp_vips().intersection(vips)
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
@@ -239,7 +242,7 @@ class VipController:
 
     async def wait_for_shutdown(self) -> None:
         """Wait until `shut_down` has passed this host's VIPs to their new owners."""
-        await self._has_left.wait()
+        await self._shutdown_finished.wait()
 
     async def find_address_conflict(self, address: IPAddress) -> str:
         """Probe a prospective VIP for an address conflict. Return the conflicting host or MAC, or an empty string."""
@@ -270,7 +273,9 @@ class VipController:
     async def is_on_lan(self, address: IPAddress) -> bool:
         """Return whether any reachable host may have an interface in the subnet of an address."""
         self._refresh_interfaces()
-        return self._interfaces.nic_or_reason(address) != NO_INTERFACE or await self._failure_detector.is_on_peer_lan(address)
+        return self._interfaces.nic_or_reason(address) != NO_INTERFACE or await self._failure_detector.is_on_peer_lan(
+            address
+        )
 
     def reports(self) -> list[VipReport]:
         """Return each requested VIP with its owner and the state of all hosts."""
@@ -378,12 +383,16 @@ class VipController:
         claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer in reachable}
         if self._are_backends_unreachable(vip) and any(claim.ineligibility == PARTITIONED for claim in claims.values()):
             return PARTITIONED  # `_handle_dad_probe` has proved the partition, on this host or on a peer on this side
-        errors = [error for source, error in host.nft_table_errors.items() if vip in self._requests_by_feature.get(source, ())]
+        errors = [
+            error for source, error in host.nft_table_errors.items() if vip in self._requests_by_feature.get(source, ())
+        ]
         return (
             forwarding_ineligibility_reason(vip, request, host, self._settings.ipalloc_default_subnet)
             or (Reason(ReasonCode.OTHER, (errors[0],)) if errors else None)
             or self._backoff_reason(vip)
-            or default_route_ineligibility(vip, host, (claim for peer, claim in claims.items() if peer != self._local_peer))
+            or default_route_ineligibility(
+                vip, host, (claim for peer, claim in claims.items() if peer != self._local_peer)
+            )
         )
 
     def _are_backends_unreachable(self, vip: IPAddress) -> bool:
@@ -428,7 +437,11 @@ class VipController:
                 self._adopted_vips = dict.fromkeys(self.owned_vips(), trio.current_time() + ADOPTION_S)
                 for vip in self._adopted_vips:
                     log.info("adopted a VIP of the previous router process", extra=fields(address=vip))
-                for reconciler in (self._election_reconciler, self._renewal_reconciler, self._failure_detector.reconciler):
+                for reconciler in (
+                    self._election_reconciler,
+                    self._renewal_reconciler,
+                    self._failure_detector.reconciler,
+                ):
                     self._nursery.start_soon(reconciler.run)
                 task_status.started()
                 await self._initial_sync.wait()
@@ -452,7 +465,7 @@ class VipController:
                 extra=fields(reason=exc),
             )
         finally:
-            self._has_left.set()
+            self._shutdown_finished.set()
 
     async def _withdraw_claims_at_shutdown(self) -> None:
         self._is_stopping = True
@@ -546,7 +559,9 @@ class VipController:
         successors = {}
         for vip in self.owned_vips().intersection(vips, self._merged_requests):
             claims = self._claims.for_vip(vip)
-            order = rank_candidates(vip, claims, self._reachable_peers() - {self._local_peer}, self._preferred_owners(vip))
+            order = rank_candidates(
+                vip, claims, self._reachable_peers() - {self._local_peer}, self._preferred_owners(vip)
+            )
             if order and claimant_of(vip, claims) == self._local_peer:
                 successors[vip] = {order[0]}
         return successors

@@ -79,7 +79,7 @@ class DnatController:
         self._vips = vips
         self._endpoints = endpoints
         self._attachments = attachments
-        self._were_idle: set[IPAddress] = set()
+        self._previously_idle_backends: set[IPAddress] = set()
         """The former backends that had no open connections at the last check."""
         self._idle_backends: set[IPAddress] = set()
         """The former backends that the next reconcile removes from the return path."""
@@ -87,7 +87,7 @@ class DnatController:
         """Called with all external IPs when a frontend is added or removed."""
         self._registry = PoolRegistry()
         self._backends = BackendTracker()
-        self._pending_sources: set[str] = set()
+        self._pending_pool_sources: set[str] = set()
         self._return_path: ReturnPathConfig | None = None
         """None while the tables of the previous router process must stay unchanged."""
         self._applied_path: ReturnPathConfig | None = None
@@ -111,7 +111,7 @@ class DnatController:
         self._conntrack = Reconciler(
             "vip-conntrack", self._update_conntrack, impact="connections to removed backends of external IPs may hang"
         )
-        self._former_check = Reconciler(
+        self._former_backend_reconciler = Reconciler(
             "vip-former-backends",
             self._find_idle_backends,
             impact="former backends of external IPs stay in the nftables tables",
@@ -119,14 +119,14 @@ class DnatController:
         )
         self._were_tables_missing = True
         """Whether packets may have passed without the return path tables since the last repair of their entries."""
-        self._zone_repair = Reconciler(
+        self._zone_repair_reconciler = Reconciler(
             "vip-zones",
             self._repair_bridged_entries,
             impact="connections to external IPs may hang after a firewall reload",
             debounce_s=CONNTRACK_DEBOUNCE_S,
         )
         self.return_tables.on_damaged.subscribe(self._on_return_tables_damaged)
-        self.return_tables.on_applied.subscribe(self._zone_repair.trigger)
+        self.return_tables.on_applied.subscribe(self._zone_repair_reconciler.trigger)
         vips.subscribe(self._owners_changed)
         vips.handover.on_udp_imported.subscribe(self._rebalance_imported_flows)
         vips.handover.on_incoming.subscribe(self._dnat_table.drop_untracked_during_handover)
@@ -144,8 +144,8 @@ class DnatController:
                 self._relay_table.run,
                 self.reconciler.run,
                 self._conntrack.run,
-                self._former_check.run,
-                self._zone_repair.run,
+                self._former_backend_reconciler.run,
+                self._zone_repair_reconciler.run,
             ),
             channel_handlers={ENDPOINTS: self._endpoints_changed},
             warnings=self._warnings,
@@ -153,12 +153,12 @@ class DnatController:
 
     def add_pending_pool_source(self, source: str) -> None:
         """Keep the previous router process's DNAT tables until the feature `source` calls `mark_pool_source_ready`."""
-        self._pending_sources.add(source)
+        self._pending_pool_sources.add(source)
 
     def mark_pool_source_ready(self, source: str) -> None:
         """Record that a feature has set all of its backend pools."""
-        if source in self._pending_sources:
-            self._pending_sources.remove(source)
+        if source in self._pending_pool_sources:
+            self._pending_pool_sources.remove(source)
             self.reconciler.trigger()
 
     def set_pools(self, service: str, pools: Pools) -> None:
@@ -189,7 +189,7 @@ class DnatController:
         return not self._registry.has_changes and not self._awaits_snat and self._dnat_table.is_applied
 
     async def _reconcile(self) -> None:
-        if self._return_path is None and self._pending_sources and self._dnat_table.exists():
+        if self._return_path is None and self._pending_pool_sources and self._dnat_table.exists():
             return
         changes = self._registry.take_changes()
         before = self._return_path
@@ -223,7 +223,7 @@ class DnatController:
         self._backends.update(changes)
         if self._backends.former_backends:
             self._backends.prune_removed_containers(self._container_addresses())
-            self._former_check.trigger()
+            self._former_backend_reconciler.trigger()
         members = {} if self._return_path is None else dict(self._return_path.backends_by_frontend)
         for frontend in changed:
             if frontend in pools:
@@ -256,7 +256,10 @@ class DnatController:
             return None if self._return_path is None else []
         return relay_tables(
             find_relays(
-                self._return_path.backends_by_frontend, self._vip_owners(), self._local_peer, *self._map_endpoints_to_hosts()
+                self._return_path.backends_by_frontend,
+                self._vip_owners(),
+                self._local_peer,
+                *self._map_endpoints_to_hosts(),
             ),
             self._ranges,
             self._bridge,
@@ -278,7 +281,7 @@ class DnatController:
         )
 
     async def _update_conntrack(self) -> None:
-        if not self._backends.must_scan or not self.is_applied():
+        if not self._backends.needs_conntrack_scan or not self.is_applied():
             return
         if (snapshot := self._backends.take_snapshot(self._container_addresses, is_complete=False)) is not None:
             containers = [
@@ -299,10 +302,10 @@ class DnatController:
             return
         backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
         backends &= {address.ip for attachment in self._attachments() for address in attachment.addresses}
-        loads = self.return_tables.changes
+        loads = self.return_tables.transaction_count
         if backends:
             await trio.to_thread.run_sync(repair_bridged_entries, backends, abandon_on_cancel=True)
-        self._were_tables_missing = loads != self.return_tables.changes
+        self._were_tables_missing = loads != self.return_tables.transaction_count
 
     def _warnings(self) -> Iterable[Finding]:
         if self.return_tables.loaded_table(VIP_RETURN_PATH) and self.return_tables.nft_client.element_keys(
@@ -316,9 +319,9 @@ class DnatController:
         idle = {target.address for targets in former.values() for target in targets}
         if idle:
             idle -= await find_connected_backends(former, self._attachments())
-            self._former_check.trigger()
-        self._idle_backends = idle & self._were_idle
-        self._were_idle = idle - self._idle_backends
+            self._former_backend_reconciler.trigger()
+        self._idle_backends = idle & self._previously_idle_backends
+        self._previously_idle_backends = idle - self._idle_backends
         if self._idle_backends:
             self.reconciler.trigger()
 

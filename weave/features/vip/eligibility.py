@@ -61,20 +61,22 @@ class LanSnapshot:
         self._devices = {device.index: device for device in devices}
         self._source_tables = [(rule.source, rule.table) for rule in rules if rule.source is not None]
         self.bridge_index = next((device.index for device in devices if device.name == bridge), 0)
-        self.expiring = [address for address in addresses if address.is_vip]
+        self.expiring_addresses = [address for address in addresses if address.is_vip]
         """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
         present = [address for address in addresses if not address.is_vip and address.ifindex in self._devices]
-        self.on_ipvs = frozenset(
+        self.ipvs_addresses = frozenset(
             address.interface.ip for address in present if self._interface_name(address) == IPVS_DEVICE
         )
-        self.local = {
+        self.permanent_addresses = {
             address.interface.ip: self._interface_name(address)
             for address in present
             if self._interface_name(address) != IPVS_DEVICE
         }
         """The host's permanent addresses, with the interface name."""
         self._connected_addresses = [
-            address for address in present if address.scope == RT_SCOPE_UNIVERSE and address.interface.ip in self.local
+            address
+            for address in present
+            if address.scope == RT_SCOPE_UNIVERSE and address.interface.ip in self.permanent_addresses
         ]
         self._subnets = [(address.interface.network, address) for address in self._connected_addresses]
         self._subnets += [
@@ -102,8 +104,8 @@ class LanSnapshot:
 
     def find_nic(self, vip: IPAddress) -> Nic | Reason:
         """Return the NIC for a VIP, or the reason why there is none."""
-        if vip in self.local:
-            return Reason(ReasonCode.PERMANENT_ADDRESS, (self.local[vip],))
+        if vip in self.permanent_addresses:
+            return Reason(ReasonCode.PERMANENT_ADDRESS, (self.permanent_addresses[vip],))
         reason = NO_INTERFACE
         for subnet, address in self._subnets:
             if vip not in subnet:

@@ -90,7 +90,7 @@ class FailureDetector:
         self._mesh = mesh
         self._local_peer = me
         self._interfaces = interfaces
-        self._is_answered = is_answered
+        self._is_vip_in_use = is_answered
         self._on_failed = on_failed
         self._probe_states: dict[MonitoredVipGroup, _ProbeState] = {}
         self.rpc = RpcChannel(mesh, CHANNEL, self._answer_probe_request)
@@ -177,4 +177,4 @@ class FailureDetector:
 
     async def _answer_probe_request(self, request: Body) -> Mapping[str, Plain]:
         vip = decode_vip(expect_bytes(request.get("address"), "a VIP", max_len=16))
-        return {"sees": await self._is_answered(vip), "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE}
+        return {"sees": await self._is_vip_in_use(vip), "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE}

@@ -121,7 +121,7 @@ class ConnectionHandover:
             tasks=(self._rpc.run, self._refresh_reconciler.run, self._cleanup_reconciler.run),
             message_handlers={CONNTRACK: self._rpc.receive_message},
             capabilities={CONNTRACK: True},
-            refusal_counts=lambda: self._rpc.refused,
+            refusal_counts=lambda: self._rpc.rejection_counts,
         )
 
     def capable_peers(self) -> frozenset[PeerName]:
@@ -173,7 +173,9 @@ class ConnectionHandover:
                     "copies": sender == ordered[0],  # all senders have the same copies
                 }
                 await (
-                    self._handle_conntrack_request(request) if sender == self._local_peer else self._rpc.call(sender, request)
+                    self._handle_conntrack_request(request)
+                    if sender == self._local_peer
+                    else self._rpc.call(sender, request)
                 )
 
         _, errors = await call_all_hosts({sender: sender for sender in ordered}, ask, ROUND_TIMEOUT_S)
@@ -236,7 +238,9 @@ class ConnectionHandover:
 
         async def send_to(peer: PeerName, _name: str) -> None:
             unsent = [
-                entry for entry in entries if peer in receivers[vip_of(entry)] and (peer, entry.key) not in self._sent_entries
+                entry
+                for entry in entries
+                if peer in receivers[vip_of(entry)] and (peer, entry.key) not in self._sent_entries
             ]
             for batch in _chunks(unsent, ENTRIES_PER_REQUEST):
                 reply = await self._rpc.call(peer, {"add": encode_entries(batch)})
@@ -263,7 +267,7 @@ class ConnectionHandover:
                 extra=fields(host=nicknames.get(PeerName(peer)) or peer, reason=reason),
             )
 
-    async def _finish_first_round(self, vips: Collection[IPAddress], complete_vips: Collection[IPAddress]) -> None:
+    async def _expect_vip_traffic(self, vips: Collection[IPAddress], complete_vips: Collection[IPAddress]) -> None:
         """Expect the packets of these VIPs. For `complete_vips`, the owner has sent every open connection."""
         self.on_incoming(vips)
         self._inherited_vips.update(vips)
@@ -287,7 +291,7 @@ class ConnectionHandover:
             if any(entry.protocol == IPPROTO_UDP and entry.is_dnat for entry in entries):
                 self.on_udp_imported()
         elif "incoming" in request:
-            await self._finish_first_round(_parse_vips(request["incoming"]), _parse_vips(request.get("complete", [])))
+            await self._expect_vip_traffic(_parse_vips(request["incoming"]), _parse_vips(request.get("complete", [])))
         elif "refresh" in request:
             results = await self._run_in_thread(
                 conntrack.refresh_established_timeouts, _parse_entries(request["refresh"])

@@ -119,7 +119,7 @@ class VipInterfaces:
         if (
             isinstance(nic, Nic)
             and vip.version == 4
-            and vip in self.lan.on_ipvs
+            and vip in self.lan.ipvs_addresses
             and answers_arp_for_other_interfaces(nic.device)
         ):
             return Reason(ReasonCode.NEEDS_STRICT_ARP)
@@ -146,8 +146,8 @@ class VipInterfaces:
 
     async def find_address_conflict(self, address: IPAddress) -> str:
         """Return who already uses an IP: an interface of this host, or another machine's MAC; empty if unused."""
-        if address in self.lan.local:
-            return f"this host ({self.lan.local[address]})"
+        if address in self.lan.permanent_addresses:
+            return f"this host ({self.lan.permanent_addresses[address]})"
         for _ in range(ADMISSION_PROBES):
             if mac := await self.probe(address):
                 return mac
@@ -161,14 +161,16 @@ class VipInterfaces:
         """
         routed = lan.read_vip_routes(self._netlink)
         self._read_lan()
-        previous = {address.interface.ip for address in self.lan.expiring}
+        previous = {address.interface.ip for address in self.lan.expiring_addresses}
         if LEASE_ADDRESS in previous:
             previous |= {vip for vip, device in routed.items() if device == self.lan.bridge_index}
         nics = {vip: nic for vip in previous - {LEASE_ADDRESS} if (nic := self.nic(vip)) is not None}
         probes = {vip: self.prober.send_probe(nic, vip) for vip, nic in nics.items()}
         if probes:
             await trio.sleep(PROBE_TIMEOUT_S)
-        self._nic_by_owned_vip = {vip: nic for vip, nic in nics.items() if self.prober.read_reply(nic, vip, probes[vip]) is None}
+        self._nic_by_owned_vip = {
+            vip: nic for vip, nic in nics.items() if self.prober.read_reply(nic, vip, probes[vip]) is None
+        }
         self._sync_kernel_state()
 
     def add_vip(self, vip: IPAddress) -> None:
@@ -253,7 +255,7 @@ class VipInterfaces:
             self.lan.bridge_index,
             [
                 address
-                for address in self.lan.expiring
+                for address in self.lan.expiring_addresses
                 if address.interface.ip != LEASE_ADDRESS and self.nic(address.interface.ip) is not None
             ],
         )
@@ -270,7 +272,7 @@ class VipInterfaces:
             frames
             | {
                 self._nic_by_owned_vip[vip]: FrameFilter.ARP_REQUESTS
-                for vip in self.lan.on_ipvs & self._nic_by_owned_vip.keys()
+                for vip in self.lan.ipvs_addresses & self._nic_by_owned_vip.keys()
                 if vip.version == 4
             }
         )
@@ -301,7 +303,9 @@ class VipInterfaces:
         chosen = self._unprobed_vips[:PROBES_PER_RENEWAL]
         self._unprobed_vips = self._unprobed_vips[PROBES_PER_RENEWAL:]
         self._conflict_probes = {
-            vip: self.prober.send_probe(self._nic_by_owned_vip[vip], vip) for vip in chosen if vip in self._nic_by_owned_vip
+            vip: self.prober.send_probe(self._nic_by_owned_vip[vip], vip)
+            for vip in chosen
+            if vip in self._nic_by_owned_vip
         }
         return {vip: reply.mac for vip, reply in replies.items() if reply is not None}
 

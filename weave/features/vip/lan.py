@@ -138,7 +138,10 @@ def end_vip_lease(netlink: Netlink) -> None:
     """Stop the kernel from answering ARP and NDP for the VIPs that a stopped router has kept."""
     _run_deletions(
         netlink,
-        [messages.delete_address(address.ifindex, address.interface) for address in read_lan(netlink, "").expiring],
+        [
+            messages.delete_address(address.ifindex, address.interface)
+            for address in read_lan(netlink, "").expiring_addresses
+        ],
     )
 
 

@@ -171,7 +171,8 @@ class RingBootstrap:
         hold-off timer, and then publishes the allocation only if fewer than `SEED_COPIES` peers have published it.
         """
         copies = sum(
-            peer < self._local_peer and other.ring_id == local.ring_id for peer, other in self._allocations_by_peer.items()
+            peer < self._local_peer and other.ring_id == local.ring_id
+            for peer, other in self._allocations_by_peer.items()
         )
         if copies >= SEED_COPIES:
             return False
@@ -233,7 +234,9 @@ class RingBootstrap:
     def ring_peers(self, ring_id: bytes) -> list[PeerName]:
         """Return the reachable peers that are known to run this ring, sorted."""
         return sorted(
-            peer for peer, hint in self.free_space_hints.items() if peer in self._reachable_peers and hint.ring_id == ring_id
+            peer
+            for peer, hint in self.free_space_hints.items()
+            if peer in self._reachable_peers and hint.ring_id == ring_id
         )
 
     def peer_with_other_range(self) -> tuple[PeerName, IPNetwork] | None:

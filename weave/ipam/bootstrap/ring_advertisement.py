@@ -53,7 +53,7 @@ class RingAdvertiser:
         return min(wait_until, inf if self._is_free_space_published() else self._hint_due)
 
     def _publish_initial_allocation(self, now: float) -> None:
-        is_published = self._keys.initial in self._outbox.published
+        is_published = self._keys.initial in self._outbox.published_entries
         self._in_holdoff = self._in_holdoff and now < self._holdoff_until
         if self._bootstrap.should_publish_initial_allocation(
             self._initial_allocation, is_published=is_published, in_holdoff=self._in_holdoff
@@ -63,7 +63,7 @@ class RingAdvertiser:
             self._outbox.publish(self._keys.initial, None)
 
     def _free_space_hint(self) -> bytes:
-        return encode_free_space(self._initial_allocation.ring_id, self._space.free.total.bit_length())
+        return encode_free_space(self._initial_allocation.ring_id, self._space.free_space.total.bit_length())
 
     def _is_free_space_published(self) -> bool:
-        return self._free_space_hint() == self._outbox.published.get(self._keys.hint)
+        return self._free_space_hint() == self._outbox.published_entries.get(self._keys.hint)

@@ -122,7 +122,9 @@ class AddressRequests:
     def try_allocate(self, address_request: AddressRequest) -> Outcome:
         """Allocate the requested address from this peer's ranges, and return it; None if the request must wait."""
         if address_request.claimed_address is not None:
-            is_local = address_request.low in self._space.owned and not self._space.is_quarantined(address_request.low)
+            is_local = address_request.low in self._space.owned_space and not self._space.is_quarantined(
+                address_request.low
+            )
             return self.allocate_address(address_request, address_request.low) if is_local else None
         address = self._choose_address(address_request)
         return None if address is None else self.allocate_address(address_request, address)

@@ -61,7 +61,7 @@ class RangeHandover:
         self.is_leaving = True
         self._handover = None
         candidates = sorted(ring_peers, key=self._successor_sort_key)[: limits.SUCCESSOR_CANDIDATES]
-        if not candidates or not self._ownership.segments:
+        if not candidates or not self._ownership.owned_segments:
             self._on_done(request, 0)
             return
         self._handover = _HandoverState(
@@ -128,7 +128,7 @@ class RangeHandover:
 
     def _transfer(self, handover: _HandoverState, successor: PeerName, now: float) -> None:
         """Record in the IPAM ring that the successor now owns all of this peer's address ranges."""
-        segments = list(self._ownership.segments)
+        segments = list(self._ownership.owned_segments)
         handover.successor = successor
         handover.address_count = sum(segment.size for segment in segments)
         handover.ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._local_peer))

@@ -56,14 +56,14 @@ class SpaceGranter:
         ownership = self._ownership
         if request.high - request.low == 1:  # a claim of one address ignores the reuse delay
             grant = next(self._transferable_blocks(request.low, request.high, peer), None)
-            if ownership.space.is_quarantined(request.low):
+            if ownership.address_pool.is_quarantined(request.low):
                 return []
         else:
-            grant = ownership.space.largest_grantable_block(ownership.segments, request.low, request.high)
+            grant = ownership.address_pool.largest_grantable_block(ownership.owned_segments, request.low, request.high)
         if grant is None:
             return []
         segment, block = grant
-        if ownership.ring.written >= MAX_WRITTEN and block != segment.range.block:
+        if ownership.ring.written_block_count >= MAX_WRITTEN and block != segment.range.block:
             return []
         return [ownership.ring.transfer(segment, block, peer, self._local_peer)]
 
@@ -73,7 +73,7 @@ class SpaceGranter:
         `peer` lost these IPs when its ranges were taken over. IPs that are now in use on another host are not
         transferred.
         """
-        if self._ownership.ring.written >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
+        if self._ownership.ring.written_block_count >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
             return []
         blocks = islice(self._transferable_blocks(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
         return [self._ownership.ring.transfer(segment, block, peer, self._local_peer) for segment, block in blocks]
@@ -84,9 +84,9 @@ class SpaceGranter:
         The blocks contain no IP that is in use on this host, or on a reachable host other than `peer`. Each block is
         paired with the segment of the IPAM ring that contains the block.
         """
-        space = self._ownership.space
+        space = self._ownership.address_pool
         others = self._reachable_peers() - {peer}
-        for segment in self._ownership.segments:
+        for segment in self._ownership.owned_segments:
             start = max(low, segment.start)
             end = min(high, segment.end)
             if start >= end:
@@ -100,9 +100,9 @@ class SpaceGranter:
                 yield from ((segment, block) for block in blocks_between(first, last))
 
     def _deny(self, request: RequestSpace) -> DenySpace:
-        space = self._ownership.space
+        space = self._ownership.address_pool
         ring = self._ownership.ring
-        if not space.owned.count(request.low, request.high):
+        if not space.owned_space.count(request.low, request.high):
             owners = tuple(ring.overlapping_ranges(request.low, request.high, SHOWN_RANGES))
             return DenySpace(request.nonce, SpaceDenialReason.NOT_OWNER, ranges=owners)
         allocation = space.allocation(request.low) if request.high - request.low == 1 else None

@@ -82,13 +82,13 @@ class RangeTakeovers:
     def _used_intervals_of(self, peer: PeerName) -> tuple[tuple[int, int], ...]:
         """Return the intervals of a dead peer's ranges that contain IPs still in use on some host."""
         ring = self._ownership.ring
-        space = self._ownership.space
+        space = self._ownership.address_pool
         in_use = IntervalSet(
             (address, address + 1)
             for address, peers in space.announced_addresses()
             if peer in peers or ring.range_at(address).owner == peer
         )
-        for address in ring.address_range.filter_addresses(space.unowned):
+        for address in ring.address_range.filter_addresses(space.unowned_addresses):
             if ring.range_at(address).owner == peer:
                 in_use.add(address, address + 1)
         return in_use.coalesce(limits.MAX_INTERVALS)
@@ -119,7 +119,7 @@ class RangeTakeovers:
     def _take_over_ranges(self, peer: PeerName, now: float) -> int:
         segments = self._ownership.ring.segments_of(peer)
         for segment in segments:
-            self._ownership.space.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
+            self._ownership.address_pool.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
         self._ownership.merge(
             self._ownership.ring.transfer_all(segments, self._local_peer, self._local_peer, limits.TAKEOVER_BUMP)
         )
@@ -128,9 +128,9 @@ class RangeTakeovers:
 
     def quarantine_taken_ranges(self, now: float) -> None:
         """Restart the quarantine of ranges taken over from dead peers, because a router restart loses the timers."""
-        for segment in self._ownership.segments:
+        for segment in self._ownership.owned_segments:
             if segment.range.writer == self._local_peer and segment.range.version:
-                self._ownership.space.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
+                self._ownership.address_pool.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
 
     # --- time ----------------------------------------------------------------------------------------------------
 

@@ -104,7 +104,10 @@ class ServiceExports:
             self._router_reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
             return
         desired = dict(self._export_documents())
-        sent, self._synced_exports = self._synced_exports, None  # if this pass fails halfway, the next pass does a full sync
+        sent, self._synced_exports = (
+            self._synced_exports,
+            None,
+        )  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             is_complete, self._refusal_reasons = await self._router.send_exports(message)
         if is_complete:
@@ -127,7 +130,11 @@ class ServiceExports:
 
     async def _write_exports_and_imports(self) -> None:
         delay = allocator_delay_s(self._node, self._nodes.snapshot())
-        if delay is None or self._synced_exports is None or not (self._imports.is_synced and self._namespaces.is_synced):
+        if (
+            delay is None
+            or self._synced_exports is None
+            or not (self._imports.is_synced and self._namespaces.is_synced)
+        ):
             return
         await trio.sleep(delay)
         if not await self._router.is_ready() or not (report := await self._router.imports())["Synced"]:

@@ -124,7 +124,10 @@ class LoadBalancerController:
         if self._desired_services is None:
             self._desired_services = self._service_documents(services)
         desired = self._desired_services
-        sent, self._synced_services = self._synced_services, None  # if this pass fails halfway, the next pass does a full sync
+        sent, self._synced_services = (
+            self._synced_services,
+            None,
+        )  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             state = await self._router.send_load_balancers(message)
         if not state.has_all_services:  # the router has restarted

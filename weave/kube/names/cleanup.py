@@ -42,7 +42,7 @@ class UninstallServiceAccount:
         `namespace` is the namespace in which weave runs.
         """
         self._client = client
-        self._is_possible = namespace == NAMESPACE
+        self._is_in_supported_namespace = namespace == NAMESPACE
         self._token = ""
         self._renew_at = 0.0
 
@@ -56,7 +56,7 @@ class UninstallServiceAccount:
 
         Renew the account's token when due.
         """
-        if not self._is_possible or trio.current_time() < self._renew_at:
+        if not self._is_in_supported_namespace or trio.current_time() < self._renew_at:
             return
         role = await self._create_if_missing(ROLES, {"rules": RULES})
         owner = {

@@ -106,7 +106,7 @@ class StubZoneController:
         if self._is_enabled and had_coredns and not self._has_coredns:
             log.info(
                 "no CoreDNS configuration found; configure the cluster DNS to forward weave's domain",
-                extra=fields(domain=self._editor.stub.domain, to=",".join(self._editor.stub.servers)),
+                extra=fields(domain=self._editor.stub_zone.domain, to=",".join(self._editor.stub_zone.servers)),
             )
 
     async def _reconcile_cleanup_account(self) -> None:
@@ -239,15 +239,22 @@ class ClusterDnsSync:
         """Return the DNS data of all services, to be synced to the router."""
         for key, service in self.services.snapshot().items():
             if key not in self._documents_by_service:
-                self._documents_by_service[key] = service_dns_json_chunks(key, service, self.slices.lookup_by_index(key))
-        return {key: document for documents in self._documents_by_service.values() for key, document in documents.items()}
+                self._documents_by_service[key] = service_dns_json_chunks(
+                    key, service, self.slices.lookup_by_index(key)
+                )
+        return {
+            key: document for documents in self._documents_by_service.values() for key, document in documents.items()
+        }
 
     def _evict_cached_documents(self, services: Iterable[str]) -> None:
         for key in services:
             self._documents_by_service.pop(key, None)
 
     async def _sync(self) -> None:
-        sent, self._synced_services = self._synced_services, {}  # if this pass fails halfway, the next pass does a full sync
+        sent, self._synced_services = (
+            self._synced_services,
+            {},
+        )  # if this pass fails halfway, the next pass does a full sync
         incarnation = await self._router.incarnation()
         desired = self.desired_documents()
         for message in delta_messages(desired, sent.get(incarnation)):

@@ -56,7 +56,7 @@ class StubZoneEditor:
     """Edits the stub zone in the cluster's CoreDNS configuration."""
 
     def __init__(self, client: KubeClient, stub: StubZone) -> None:
-        self.stub = stub
+        self.stub_zone = stub
         self._client = client
 
     async def reconcile(self, *, is_enabled: bool) -> bool:
@@ -73,13 +73,13 @@ class StubZoneEditor:
             if file is None or await self._update_entry(file, is_enabled=False):
                 return
         raise EnvironmentFailure(
-            f"cannot remove {self.stub.domain} from the CoreDNS configuration in {NAMESPACE}: "
+            f"cannot remove {self.stub_zone.domain} from the CoreDNS configuration in {NAMESPACE}: "
             "another program keeps changing the ConfigMap; remove the stub zone manually"
         )
 
     def with_client(self, client: KubeClient) -> "StubZoneEditor":
         """Return an editor for the same stub zone that uses another client's credentials."""
-        return StubZoneEditor(client, self.stub)
+        return StubZoneEditor(client, self.stub_zone)
 
     async def is_weave_being_uninstalled(self, namespace: str) -> bool:
         """Return whether weave is being uninstalled rather than restarted."""
@@ -95,8 +95,8 @@ class StubZoneEditor:
                 return await self._corefile_entry(config_map, is_enabled=is_enabled)
             except BadCorefile as exc:
                 raise EnvironmentFailure(
-                    f"cannot add {self.stub.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines from "
-                    "docs/kubernetes.md manually, and set DNS_STUB_ZONE=0"
+                    f"cannot add {self.stub_zone.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines "
+                    "from docs/kubernetes.md manually, and set DNS_STUB_ZONE=0"
                 ) from exc
         return None
 
@@ -109,7 +109,9 @@ class StubZoneEditor:
         log.info(
             "updated the CoreDNS configuration",
             extra=fields(
-                config_map=as_text(metadata(file.config_map).get("name")), domain=self.stub.domain, forwarded=is_enabled
+                config_map=as_text(metadata(file.config_map).get("name")),
+                domain=self.stub_zone.domain,
+                forwarded=is_enabled,
             ),
         )
         return True
@@ -122,12 +124,14 @@ class StubZoneEditor:
             return _ConfigMapEntry(
                 main,
                 KEY,
-                add_stub_zone(corefile, self.stub, others) if is_enabled else remove_stub_zone(corefile, self.stub),
+                add_stub_zone(corefile, self.stub_zone, others)
+                if is_enabled
+                else remove_stub_zone(corefile, self.stub_zone),
             )
         custom = await self._read_config_map(CUSTOM) or {"metadata": {"name": CUSTOM, "namespace": NAMESPACE}}
         others = [as_text(value) for key, value in as_mapping(custom.get("data")).items() if key != CUSTOM_KEY]
         return _ConfigMapEntry(
-            custom, CUSTOM_KEY, render_custom_file(corefile, self.stub, others) if is_enabled else ""
+            custom, CUSTOM_KEY, render_custom_file(corefile, self.stub_zone, others) if is_enabled else ""
         )
 
     async def _read_config_map(self, name: str) -> Mapping[str, object] | None:

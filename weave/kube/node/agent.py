@@ -70,8 +70,12 @@ class Agent:
         self._running_since = 0.0
         self._reclaim_service: ReclaimService | None = None
         fast = partial(Reconciler, max_backoff_s=limits.POLL_ROUTER_S)
-        self._readiness_reconciler = fast("readiness", self._reconcile_readiness, impact="pods cannot start on this node")
-        self._dial_target_reconciler = fast("targets", self._reconcile_peer_addresses, impact="cannot update the router's peers")
+        self._readiness_reconciler = fast(
+            "readiness", self._reconcile_readiness, impact="pods cannot start on this node"
+        )
+        self._dial_target_reconciler = fast(
+            "targets", self._reconcile_peer_addresses, impact="cannot update the router's peers"
+        )
         self._condition_reconciler = fast(
             "condition", self._reconcile_network_condition, impact="cannot set the node's network condition"
         )
@@ -102,7 +106,12 @@ class Agent:
                     selection={"fieldSelector": f"spec.nodeName={options.node}"},
                 )
             )
-            for reconciler in (self._readiness_reconciler, self._dial_target_reconciler, self._condition_reconciler, self._reclaim_reconciler):
+            for reconciler in (
+                self._readiness_reconciler,
+                self._dial_target_reconciler,
+                self._condition_reconciler,
+                self._reclaim_reconciler,
+            ):
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
             nursery.start_soon(PodNetworks(options, client, self._router, rng, pods).run)
@@ -213,7 +222,7 @@ class Agent:
                 "the running router's peer name does not match the cluster membership saved in "
                 f"{self._options.state_dir}; start the router with `weave-kube router`"
             )
-        if self._reclaim_service is None or self._reclaim_service.saved.peer != saved.peer:
+        if self._reclaim_service is None or self._reclaim_service.saved_membership.peer != saved.peer:
             self._reclaim_service = self._build_reclaim_service(saved)
         await self._reclaim_service.execute_next_step()
         if self._reclaim_service.made_progress:

@@ -28,7 +28,7 @@ from weave.kube.node.reclaim import (
     TakeOverPeerRanges,
     WaitForClusterChange,
 )
-from weave.kube.node.registry import ClusterRecordStore, VersionedClusterRecord
+from weave.kube.node.registry import ClusterRecordStore, VersionedMembershipRecord
 from weave.kube.resource import NODES
 from weave.logs import fields
 
@@ -56,7 +56,7 @@ class ReclaimService:
         self.made_progress = False
         """Another step may be due immediately."""
         self._node = node
-        self.saved = saved
+        self.saved_membership = saved
         self._registry = registry
         self._client = client
         self._router = router
@@ -103,21 +103,23 @@ class ReclaimService:
         return reachable
 
     def _require_same_ipam_seed(self, record: ClusterMembershipRecord) -> None:
-        if record.seed != self.saved.seed:
+        if record.seed != self.saved_membership.seed:
             raise EnvironmentFailure(
                 "the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
                 "restart this node's weave pod to join the cluster's ring, or restore the "
                 "ConfigMap"
             )
 
-    async def _claim_peer_ranges(self, stored: VersionedClusterRecord, peer: str, deleted_node: str) -> None:
+    async def _claim_peer_ranges(self, stored: VersionedMembershipRecord, peer: str, deleted_node: str) -> None:
         assert stored.record is not None
         requested_at = trio.current_time()
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             if deleted_node and not await self._is_node_deleted(deleted_node):
                 return
             self.made_progress = True
-            if await self._registry.write(claim_leaving_member(stored.record, peer, self.saved.peer), stored.version):
+            if await self._registry.write(
+                claim_leaving_member(stored.record, peer, self.saved_membership.peer), stored.version
+            ):
                 self._reclaimer.record_claim(peer, requested_at)
                 log.info("taking over the addresses of a deleted node", extra=fields(peer=peer, node=deleted_node))
 
@@ -141,22 +143,24 @@ class ReclaimService:
                 if await self._registry.write(remove_leaving_member(stored.record, peer), stored.version):
                     return
 
-    async def _restore_record(self, stored: VersionedClusterRecord) -> None:
+    async def _restore_record(self, stored: VersionedMembershipRecord) -> None:
         """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
-        log.warning("the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved.seed)))
-        record = create_record(token_hex(8), self.saved.ipam_range, self.saved.seed)
+        log.warning(
+            "the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved_membership.seed))
+        )
+        record = create_record(token_hex(8), self.saved_membership.ipam_range, self.saved_membership.seed)
         await self._rejoin(stored, record)
 
-    async def _rejoin(self, stored: VersionedClusterRecord, record: ClusterMembershipRecord) -> None:
+    async def _rejoin(self, stored: VersionedMembershipRecord, record: ClusterMembershipRecord) -> None:
         self.made_progress = True
-        if await self._registry.write(add_member(record, self.saved.peer, self._node), stored.version):
+        if await self._registry.write(add_member(record, self.saved_membership.peer, self._node), stored.version):
             await trio.to_thread.run_sync(self._save_record_id, record.record_id)
-            self._reclaimer = Reclaimer(self.saved.peer, record.record_id)
+            self._reclaimer = Reclaimer(self.saved_membership.peer, record.record_id)
 
     async def _stop_removed_router(self) -> None:
         """Stop the router, because other peers took over its IP ranges. The router restarts as a new peer."""
         log.error(
             "this node was removed from the cluster; restarting its router as a new peer",
-            extra=fields(peer=self.saved.peer),
+            extra=fields(peer=self.saved_membership.peer),
         )
         await self._router.stop()

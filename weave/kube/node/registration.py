@@ -33,7 +33,7 @@ from weave.kube.node.join import (
 )
 from weave.kube.node.nodes import NodeView, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.registry import ClusterRecordStore, VersionedClusterRecord
+from weave.kube.node.registry import ClusterRecordStore, VersionedMembershipRecord
 from weave.kube.node.state_file import drop_membership, has_router_state, load_membership, save_membership
 from weave.kube.reflector import ListRequest
 from weave.kube.resource import NODES, as_list, as_mapping, as_text, metadata
@@ -81,7 +81,7 @@ class NodeRegistration:
                 return seed
             await trio.sleep(RETRY_S)
 
-    def _decide(self, stored: VersionedClusterRecord, nodes: Mapping[str, NodeView]) -> Verdict:
+    def _decide(self, stored: VersionedMembershipRecord, nodes: Mapping[str, NodeView]) -> Verdict:
         me = self._options.node
         return decide_join_step(
             JoinInputs(
@@ -99,7 +99,7 @@ class NodeRegistration:
             )
         )
 
-    async def _execute(self, verdict: Verdict, stored: VersionedClusterRecord) -> tuple[str, ...]:
+    async def _execute(self, verdict: Verdict, stored: VersionedMembershipRecord) -> tuple[str, ...]:
         match verdict:
             case WriteClusterRecord(record, registers):
                 if await self._registry.write(record, stored.version):
@@ -115,7 +115,9 @@ class NodeRegistration:
                     self._options.state_dir,
                     SavedMembership(self._peer_name, seed, self._options.ipam_range, stored.record.record_id),
                 )
-                log.info("node registered; starting the router", extra=fields(peer=self._peer_name, seed=",".join(seed)))
+                log.info(
+                    "node registered; starting the router", extra=fields(peer=self._peer_name, seed=",".join(seed))
+                )
                 return seed
             case ResetRouterState(reason):
                 await self._reset_state(reason)
@@ -171,11 +173,13 @@ class NodeRegistration:
             return ()
         if self._stored_membership.ipam_range != self._options.ipam_range:
             raise LocalError(
-                f"IPALLOC_RANGE changed from {self._stored_membership.ipam_range} to {self._options.ipam_range}, and the API "
-                "server is unreachable, so the new range cannot be verified; wait for the API server, or "
+                f"IPALLOC_RANGE changed from {self._stored_membership.ipam_range} to {self._options.ipam_range}, "
+                "and the API server is unreachable, so the new range cannot be verified; wait for the API server, or "
                 "restore the old range"
             )
-        log.warning("API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer_name))
+        log.warning(
+            "API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer_name)
+        )
         return self._stored_membership.seed
 
     def _log_wait_reason(self, message: str) -> None:

@@ -12,7 +12,7 @@ KEY = "cluster"
 
 
 @dataclass(frozen=True, slots=True)
-class VersionedClusterRecord:
+class VersionedMembershipRecord:
     """The cluster's membership record, with its ConfigMap's resource version for the next compare-and-swap."""
 
     record: ClusterMembershipRecord | None
@@ -27,11 +27,11 @@ class ClusterRecordStore:
     def __init__(self, client: KubeClient, namespace: str) -> None:
         self._config_map = SingleKeyConfigMap(client, namespace, NAME, KEY)
 
-    async def read(self) -> VersionedClusterRecord:
+    async def read(self) -> VersionedMembershipRecord:
         """Return the cluster's current membership record, with its ConfigMap's resource version."""
         stored = await self._config_map.read()
         try:
-            return VersionedClusterRecord(
+            return VersionedMembershipRecord(
                 decode_record(stored.content) if stored.content else None, stored.resource_version
             )
         except RemoteError as exc:

@@ -66,7 +66,7 @@ class PeerDiscovery:
         """The last known addresses of the current and lost neighbours, including configured addresses."""
         self.candidates: dict[PeerName, DiscoveredTarget] = {}
         """The neighbours that should be connected now."""
-        self.lost: dict[PeerName, DiscoveredTarget] = {}
+        self.lost_neighbours: dict[PeerName, DiscoveredTarget] = {}
         """Neighbours that were connected and then left the mesh."""
 
     def set_known_peers(self, peers: Mapping[PeerName, tuple[str, ...]]) -> bool:
@@ -79,14 +79,14 @@ class PeerDiscovery:
         if known.keys() != self._addresses_by_known_peer.keys():
             self._ring_sides = None
         self._addresses_by_known_peer = known
-        self._returned_neighbours.update(self.lost.keys() & known.keys())
+        self._returned_neighbours.update(self.lost_neighbours.keys() & known.keys())
         left = {name: neighbour for name, neighbour in self.candidates.items() if neighbour.was_connected}
         lost = [
             (name, neighbour)
-            for name, neighbour in {**self.lost, **left}.items()
+            for name, neighbour in {**self.lost_neighbours, **left}.items()
             if name not in known and name not in self._forgotten_peers
         ]
-        self.lost = dict(lost[-MAX_LOST:])
+        self.lost_neighbours = dict(lost[-MAX_LOST:])
         self.candidates = {name: neighbour for name, neighbour in self.candidates.items() if name in known}
         self._forgotten_peers = {name: key for name, key in self._forgotten_peers.items() if name in known}
         if self._blocked_addresses:
@@ -100,7 +100,7 @@ class PeerDiscovery:
             if name == self._local_peer or not addresses:
                 continue
             self._addresses[name] = addresses[:MAX_ADDRESSES]
-            self.lost[name] = DiscoveredTarget(
+            self.lost_neighbours[name] = DiscoveredTarget(
                 name=name,
                 peer=name,
                 next_dial_at=now + RESTORED_DIAL_DELAY_S + self.dial_delay(name),
@@ -113,7 +113,7 @@ class PeerDiscovery:
     def peers_to_store(self, connected_hosts: Mapping[PeerName, str]) -> dict[PeerName, tuple[str, ...]]:
         """Return the current and the most recently lost neighbours, each with the address used last first."""
         peers: dict[PeerName, tuple[str, ...]] = {}
-        for name, neighbour in (*self.candidates.items(), *reversed(self.lost.items())):
+        for name, neighbour in (*self.candidates.items(), *reversed(self.lost_neighbours.items())):
             host = connected_hosts.get(name, neighbour.last_remote_ip)
             keys = [key for key in self._addresses.get(name, ()) if key not in neighbour.wrong_peer_addresses]
             if keys and name not in self._forgotten_peers and len(peers) < MAX_LOST:
@@ -125,12 +125,12 @@ class PeerDiscovery:
         for name in peers:
             self._addresses_by_known_peer.pop(name, None)
             self.candidates.pop(name, None)
-            self.lost.pop(name, None)
+            self.lost_neighbours.pop(name, None)
         self._ring_sides = None
 
     def find(self, name: PeerName) -> DiscoveredTarget | None:
         """Return the dial state of a neighbour, or of a former neighbour that has left the mesh; otherwise None."""
-        return self.candidates.get(name) or self.lost.get(name)
+        return self.candidates.get(name) or self.lost_neighbours.get(name)
 
     def is_known(self, name: PeerName) -> bool:
         """Return whether a peer is in the topology."""
@@ -138,7 +138,10 @@ class PeerDiscovery:
 
     def addresses_of(self, name: PeerName) -> list[str]:
         """Return a peer's known addresses as normalized `host:port` strings."""
-        keys = (normalize_gossiped_address(address) for address in self._addresses_by_known_peer.get(name, ())[:MAX_ADDRESSES])
+        keys = (
+            normalize_gossiped_address(address)
+            for address in self._addresses_by_known_peer.get(name, ())[:MAX_ADDRESSES]
+        )
         return [key for key in keys if key is not None]
 
     def block_address(self, key: str, up: Collection[PeerName], peer: PeerName | None) -> None:
@@ -148,7 +151,7 @@ class PeerDiscovery:
         """
         for name, addresses in self._addresses.items():
             if name == peer or key in addresses:
-                self.lost.pop(name, None)
+                self.lost_neighbours.pop(name, None)
                 self._forgotten_peers[name] = key
         if any(key in self.addresses_of(name) for name in self._addresses_by_known_peer if name not in up):
             self._blocked_addresses.pop(key, None)
@@ -166,7 +169,9 @@ class PeerDiscovery:
 
         Skip the addresses in `user_keys`: the planner dials them as configured targets.
         """
-        self.lost = {name: lost for name, lost in self.lost.items() if now < lost.disconnected_since + LOST_FOR_S}
+        self.lost_neighbours = {
+            name: lost for name, lost in self.lost_neighbours.items() if now < lost.disconnected_since + LOST_FOR_S
+        }
         own = self._desired_neighbours()
         replacing = self._replacement_neighbours(now, up)
         candidates: dict[PeerName, DiscoveredTarget] = {}
@@ -181,11 +186,13 @@ class PeerDiscovery:
             candidates[name] = candidate
         self.candidates = candidates
         self._returned_neighbours.clear()
-        neighbours = {**self.lost, **candidates}
+        neighbours = {**self.lost_neighbours, **candidates}
         self._addresses = {name: self._addresses[name] for name in neighbours}
         for name, neighbour in neighbours.items():
             keys = self._addresses[name]
-            neighbour.set_addresses(tuple(key for key in keys if key not in user_keys and key not in self._blocked_addresses))
+            neighbour.set_addresses(
+                tuple(key for key in keys if key not in user_keys and key not in self._blocked_addresses)
+            )
 
     def _desired_neighbours(self) -> list[PeerName]:
         """Return the peers that this peer should connect to, in priority order.

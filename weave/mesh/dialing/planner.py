@@ -68,7 +68,9 @@ class SurplusConnections:
 
     def set_unneeded(self, unneeded: Iterable[int], now: float) -> None:
         """Set the connections that are no longer needed. Connections that were already listed keep their timestamps."""
-        self._surplus_since = {connection_id: self._surplus_since.get(connection_id, now) for connection_id in sorted(unneeded)}
+        self._surplus_since = {
+            connection_id: self._surplus_since.get(connection_id, now) for connection_id in sorted(unneeded)
+        }
 
     def next_close_at(self) -> float:
         """Return the time to close the next connection; infinity if there is none."""
@@ -80,7 +82,9 @@ class SurplusConnections:
         """Return the connection that has been unneeded the longest, if it is due to be closed."""
         if now < self.next_close_at():
             return ()
-        connection_id = min(self._surplus_since, key=lambda connection_id: (self._surplus_since[connection_id], connection_id))
+        connection_id = min(
+            self._surplus_since, key=lambda connection_id: (self._surplus_since[connection_id], connection_id)
+        )
         del self._surplus_since[connection_id]
         self._close_not_before = now + SURPLUS_INTERVAL_S * self._rng.uniform(JITTER_LOW, JITTER_HIGH)
         return (connection_id,)
@@ -340,7 +344,7 @@ class DialPlanner:
             for target in self._targets.values()
             if (target.failures < UNREACHABLE_AFTER or target.is_peer_restarting) and not target.is_abandoned
         }
-        for name, candidate in chain(self._discovery.candidates.items(), self._discovery.lost.items()):
+        for name, candidate in chain(self._discovery.candidates.items(), self._discovery.lost_neighbours.items()):
             if name not in connected.peers and name not in named and candidate.next_address(self._dials_in_progress):
                 yield candidate
 

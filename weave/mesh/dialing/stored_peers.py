@@ -34,7 +34,10 @@ class StoredPeers:
 
     def update(self, addresses: PeerAddresses) -> list[Change]:
         """Replace the stored peers; return the state file changes."""
-        removed = [*self._invalid_row_keys, *(peer_name_to_bytes(name) for name in self.addresses if name not in addresses)]
+        removed = [
+            *self._invalid_row_keys,
+            *(peer_name_to_bytes(name) for name in self.addresses if name not in addresses),
+        ]
         changes: list[Change] = [Delete(TABLE, key) for key in removed]
         changes += [
             Put(TABLE, peer_name_to_bytes(name), wire.pack(list(keys)))

@@ -77,7 +77,7 @@ class AntiEntropy:
         `is_quiet` means that no peer joined or left recently. The exchange is deferred while the mesh or the channel is
         changing, because the root hashes are then expected to differ.
         """
-        if connection.root_hashes.get(self._channel.name, 0) == self._channel.root:
+        if connection.root_hashes.get(self._channel.name, 0) == self._channel.root_hash:
             self._backoffs.pop(connection.connection_id, None)
             self._deferred_at = inf
             return []
@@ -95,7 +95,7 @@ class AntiEntropy:
 
         At the limit of concurrent exchanges, queue the exchange instead.
         """
-        if connection.root_hashes.get(self._channel.name, 0) == self._channel.root:
+        if connection.root_hashes.get(self._channel.name, 0) == self._channel.root_hash:
             return []
         started = self._start_exchange(connection, now)
         if not started:
@@ -109,7 +109,12 @@ class AntiEntropy:
 
     def forget_connection(self, connection_id: int) -> None:
         """Discard the anti-entropy state of a closed connection."""
-        for memory in (self._initiated_exchanges, self._answered_exchange_deadlines, self._backoffs, self._queued_connections):
+        for memory in (
+            self._initiated_exchanges,
+            self._answered_exchange_deadlines,
+            self._backoffs,
+            self._queued_connections,
+        ):
             memory.pop(connection_id, None)
 
     def on_message(
@@ -174,7 +179,7 @@ class AntiEntropy:
             return self._start_next_queued_exchange(now)
         del self._initiated_exchanges[connection.connection_id]
         has_received = self._replica.merge_count > exchange.merge_count_at_start
-        if root == self._channel.root:
+        if root == self._channel.root_hash:
             self._backoffs.pop(connection.connection_id, None)
         elif not exchange.has_sent_entries and has_received and exchange.round_count < limits.MAX_EXCHANGE_ROUNDS:
             return [
@@ -212,7 +217,7 @@ class AntiEntropy:
         wants: Wants = []
         missing_remotely: list[tuple[PeerName, int]] = []
         for row in message.summaries:
-            local_need, remote_need = self._compare_owner_summary(row)
+            local_need, remote_need = self._diff_peer_summary(row)
             if local_need is not None:
                 wants.append((row.owner, local_need))
             if remote_need is not None and self._channel.serves_entries_of(row.owner):
@@ -223,7 +228,7 @@ class AntiEntropy:
             connection.outbox.add(self._channel.name, self._channel.entries_after(owner, above))
         return wants, bool(missing_remotely)
 
-    def _compare_owner_summary(self, row: OwnerSummary) -> tuple[int | None, int | None]:
+    def _diff_peer_summary(self, row: OwnerSummary) -> tuple[int | None, int | None]:
         """Compare the local and remote summary of one peer's entries; return what to request and what to send."""
         held = self._channel.entries_of(row.owner)
         if held is None or not held.entries:
@@ -246,7 +251,10 @@ class AntiEntropy:
     def _admit_request(self, connection_id: int, now: float) -> bool:
         """Return whether to answer a peer's anti-entropy request; False at the limit of concurrent exchanges."""
         self._expire_exchanges(now)
-        if connection_id not in self._answered_exchange_deadlines and len(self._answered_exchange_deadlines) >= limits.MAX_EXCHANGES_ANSWERED:
+        if (
+            connection_id not in self._answered_exchange_deadlines
+            and len(self._answered_exchange_deadlines) >= limits.MAX_EXCHANGES_ANSWERED
+        ):
             return False
         self._answered_exchange_deadlines[connection_id] = now + limits.EXCHANGE_TIMEOUT_S
         return True
@@ -256,7 +264,9 @@ class AntiEntropy:
             connection_id for connection_id, exchange in self._initiated_exchanges.items() if exchange.deadline <= now
         ]:
             del self._initiated_exchanges[connection_id]
-        for connection_id in [connection_id for connection_id, deadline in self._answered_exchange_deadlines.items() if deadline <= now]:
+        for connection_id in [
+            connection_id for connection_id, deadline in self._answered_exchange_deadlines.items() if deadline <= now
+        ]:
             del self._answered_exchange_deadlines[connection_id]
 
     def _back_off(self, connection_id: int, now: float) -> None:
@@ -268,7 +278,7 @@ class AntiEntropy:
         """Start the next queued anti-entropy exchange. Skip connections that are already in sync."""
         while self._queued_connections:
             connection = next(iter(self._queued_connections.values()))
-            if connection.root_hashes.get(self._channel.name, 0) != self._channel.root:
+            if connection.root_hashes.get(self._channel.name, 0) != self._channel.root_hash:
                 return [(connection, reply) for reply in self._start_exchange(connection, now)]
             del self._queued_connections[connection.connection_id]
         return []

@@ -81,7 +81,7 @@ class GossipChannel:
     def __init__(self, name: str, *, durable: bool = False) -> None:
         self.name = name
         self.durable = durable
-        self.root = EMPTY_ROOT
+        self.root_hash = EMPTY_ROOT
         self.buckets = [0] * limits.DIGEST_BUCKETS
         self.owners: dict[PeerName, OwnerEntries] = {}
         self.entry_count = 0
@@ -229,7 +229,7 @@ class GossipChannel:
             self._xor_digest(owner, digest)
 
     def _xor_digest(self, owner: PeerName, digest: int) -> None:
-        self.root ^= digest
+        self.root_hash ^= digest
         self.buckets[digest_bucket_of(owner)] ^= digest
 
 

@@ -29,7 +29,7 @@ class LocalVersionTracker:
         self.incarnation = incarnation
         self.outdated_at = -inf
         """When entries that are newer than the state file last arrived."""
-        self.bump_due = inf
+        self.next_incarnation_bump_at = inf
         """The time at which the next incarnation bump is due."""
         self._has_bumped = False
         self._highest_foreign_version = 0
@@ -50,7 +50,7 @@ class LocalVersionTracker:
         is_answer = self._has_bumped and version > self._highest_foreign_version
         self._highest_foreign_version = max(self._highest_foreign_version, version)
         self.outdated_at = now
-        self.bump_due = min(self.bump_due, max(now + GATHER_S, self._next_bump))
+        self.next_incarnation_bump_at = min(self.next_incarnation_bump_at, max(now + GATHER_S, self._next_bump))
         return is_answer
 
     def bump_incarnation(self, now: float) -> bool:
@@ -58,7 +58,7 @@ class LocalVersionTracker:
 
         Repeated bumps back off exponentially, to limit the traffic between two clones.
         """
-        self.bump_due = inf
+        self.next_incarnation_bump_at = inf
         if not self.is_foreign_version(self._highest_foreign_version):
             return False
         self.incarnation = (self._highest_foreign_version >> INCARNATION_SHIFT) + INCARNATION_BUMP

@@ -122,11 +122,11 @@ class Gossip:
         config: MeshConfig,
         restored: rows.Tables,
     ) -> None:
-        self.refused: Counter[str] = Counter()
+        self.rejection_counts: Counter[str] = Counter()
         self.identities = PinnedPeerKeys(verifier)
         self.replicas: dict[str, ChannelReplica] = {}
         self.anti_entropy: dict[str, AntiEntropy] = {}
-        self.authors: dict[str, EntryWriter] = {}
+        self.entry_writers: dict[str, EntryWriter] = {}
         self.own_versions = LocalVersionTracker(local_peer.incarnation)
         self._local_peer = local_peer.name
         self._verifier = verifier
@@ -141,7 +141,7 @@ class Gossip:
             self.anti_entropy[name] = AntiEntropy(replica)
         self._restore(restored)
         for name, replica in self.replicas.items():
-            self.authors[name] = EntryWriter(local_peer.name, replica.channel, signer, local_peer.incarnation)
+            self.entry_writers[name] = EntryWriter(local_peer.name, replica.channel, signer, local_peer.incarnation)
 
     def channel(self, name: str) -> GossipChannel:
         """Return a channel; raise `LocalError` if there is none of this name."""
@@ -153,7 +153,7 @@ class Gossip:
     def check_publishable(self, name: str, key: bytes, value: bytes | None) -> None:
         """Raise `LocalError` if this entry cannot be published now."""
         self.channel(name)
-        self.authors[name].check_publishable(key, value)
+        self.entry_writers[name].check_publishable(key, value)
         decode = self._decoders.get(name)
         if decode is None or value is None:
             return
@@ -165,13 +165,13 @@ class Gossip:
     def publish(self, name: str, key: bytes, value: bytes | None, next_hops: NextHops, now: float) -> list[Change]:
         """Write a gossip entry of this peer and queue it for the neighbours; return the state file rows to store."""
         self.check_publishable(name, key, value)
-        return self._queue_own_entries(name, self.authors[name].write(key, value), next_hops, now)
+        return self._queue_own_entries(name, self.entry_writers[name].write(key, value), next_hops, now)
 
     def delete_stale_entries(self, next_hops: NextHops, now: float) -> None:
         """Delete the entries of this peer's previous processes, except in persisted channels and the topology."""
         for name, replica in self.replicas.items():
             if not replica.channel.durable and name != topology.CHANNEL:
-                self._queue_own_entries(name, self.authors[name].delete_stale_entries(), next_hops, now)
+                self._queue_own_entries(name, self.entry_writers[name].delete_stale_entries(), next_hops, now)
 
     def bump_incarnation(self, next_hops: NextHops, now: float) -> bool:
         """Raise the incarnation number and republish this peer's entries, to supersede those of another process.
@@ -180,7 +180,7 @@ class Gossip:
         """
         if not self.own_versions.bump_incarnation(now):
             return False
-        for name, author in self.authors.items():
+        for name, author in self.entry_writers.items():
             author.bump_incarnation(self.own_versions.first_version)
             if not self.replicas[name].channel.durable:
                 self._queue_own_entries(name, author.purge_tombstones(), next_hops, now)
@@ -194,7 +194,7 @@ class Gossip:
                 continue
             for key in sorted(live_keys(held)):
                 if (name, key) != (topology.CHANNEL, topology.LINKS_KEY):
-                    self._queue_own_entries(name, self.authors[name].write(key, None), next_hops, now)
+                    self._queue_own_entries(name, self.entry_writers[name].write(key, None), next_hops, now)
 
     def receive(self, connection_id: int, delta: GossipDelta, next_hops: NextHops, now: float) -> GossipReceiveResult:
         """Merge received gossip entries, and queue the new entries for forwarding."""
@@ -243,7 +243,7 @@ class Gossip:
                 entry_count=replica.channel.entry_count,
                 merged_entry_count=replica.merge_count,
                 sent_bytes=sent_bytes[name],
-                root_hash=f"{replica.channel.root:016x}",
+                root_hash=f"{replica.channel.root_hash:016x}",
             )
             for name, replica in self.replicas.items()
         ]
@@ -319,12 +319,12 @@ class Gossip:
 
     def root_hashes(self) -> tuple[tuple[str, int], ...]:
         """Return the root hashes of all non-empty channels, for a heartbeat."""
-        named = ((name, replica.channel.root) for name, replica in self.replicas.items())
+        named = ((name, replica.channel.root_hash) for name, replica in self.replicas.items())
         return tuple((name, root) for name, root in named if root)
 
     def root_hash_of(self, name: str) -> int:
         """Return the root hash of one channel."""
-        return self.replicas[name].channel.root
+        return self.replicas[name].channel.root_hash
 
     def _receive_entry_group(
         self,
@@ -368,7 +368,7 @@ class Gossip:
         own = self.own_versions
         top = max(entry.version for entry in fresh)
         if replica.channel.durable:
-            self.authors[replica.channel.name].advance_version_past(top)
+            self.entry_writers[replica.channel.name].advance_version_past(top)
         if own.is_foreign_version(top):
             received.unknown_self_originated_entries += fresh
             received.is_from_clone |= own.record_foreign_version(top, now)
@@ -440,4 +440,4 @@ class Gossip:
 
     def _count_rejection(self, reason: str, number: int = 1) -> None:
         if number:
-            self.refused[reason] += number
+            self.rejection_counts[reason] += number

@@ -25,7 +25,7 @@ class GossipSender:
         """The bytes of gossip by channel, before encryption."""
         self._connections_to_flush: dict[int, MeshConnection] = {}
         """The connections whose outbox may contain entries."""
-        self.flush_due = inf
+        self.next_flush_at = inf
         """When to send the queued gossip; infinity if none is queued."""
 
     def send(self, connection: MeshConnection, message: Message) -> None:
@@ -56,7 +56,7 @@ class GossipSender:
         """Schedule the queued gossip of these connections to be sent by the next `flush_all`."""
         for connection in connections:
             self._connections_to_flush[connection.connection_id] = connection
-        self.flush_due = min(self.flush_due, now + limits.FLUSH_DELAY_S)
+        self.next_flush_at = min(self.next_flush_at, now + limits.FLUSH_DELAY_S)
 
     def forget_connection(self, connection: MeshConnection) -> None:
         """Discard the send state of a closed connection."""
@@ -69,7 +69,7 @@ class GossipSender:
         for connection_id, connection in waiting.items():
             if self._flush(connection):
                 self._connections_to_flush[connection_id] = connection
-        self.flush_due = now + limits.FLUSH_DELAY_S if self._connections_to_flush else inf
+        self.next_flush_at = now + limits.FLUSH_DELAY_S if self._connections_to_flush else inf
 
     def flush_now(self, connection: MeshConnection, now: float) -> None:
         """Send a batch of queued gossip on this connection immediately; schedule the next flush if more is queued."""

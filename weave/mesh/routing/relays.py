@@ -44,7 +44,7 @@ class GossipRelays:
 
         `source` is the connection on which the entries arrived; they are not sent back on it.
         """
-        chosen = self._connections.chosen
+        chosen = self._connections.active_by_peer
         names: Iterable[PeerName] = chosen if owner == self._local_peer else self._select_relays(owner, chosen, now)
         connections = [chosen[name] for name in names if name != owner and chosen[name].connection_id != source]
         self._sender.schedule_flush(connections, now)

@@ -62,7 +62,9 @@ class Graph:
         graph = Graph(neighbours)
         if len(gained) + len(lost) <= limits.MAX_EDGES_CARRIED_OVER:
             graph._shortest_path_trees = {
-                root: tree for root, tree in self._shortest_path_trees.items() if not _affects_tree(tree, root, gained, lost)
+                root: tree
+                for root, tree in self._shortest_path_trees.items()
+                if not _affects_tree(tree, root, gained, lost)
             }
         return graph
 

@@ -55,7 +55,7 @@ class UnicastRouter:
             self._rejection_counts["unicast over a congested link"] += 1
 
     def _next_hop(self, destination: PeerName) -> MeshConnection | None:
-        chosen = self._connections.chosen
+        chosen = self._connections.active_by_peer
         if destination in chosen:
             return chosen[destination]
         hop = self._network.graph.next_hop(self._local_peer, destination)

@@ -90,7 +90,9 @@ class DesiredForwarding:
         """Yield the FDB and neighbour changes in batches. Only entries marked as dirty are compared with the kernel."""
         if self._is_all_dirty:
             self._dirty_macs |= self._by_mac.keys() | actual.vtep_by_mac.keys()
-            self._dirty_addresses |= self._by_address.keys() | actual.neighbours.keys() | self._local_entries.neighbours.keys()
+            self._dirty_addresses |= (
+                self._by_address.keys() | actual.neighbours.keys() | self._local_entries.neighbours.keys()
+            )
         for macs in batches(sorted(self._dirty_macs)):
             pairs = [(mac, actual.vtep_by_mac.get(mac), self.vtep_for(mac, actual)) for mac in macs]
             yield ForwardingChange(

@@ -84,7 +84,7 @@ def attach(veth_pair: VethPair, host_netlink: Netlink, deferred: ExitStack) -> t
             return _add_missing_config(veth_pair, inside, present, deferred, *current)
         _create(veth_pair, host_netlink)
         try:
-            return _add_missing_config(veth_pair, inside, _container_end(veth_pair, inside), deferred)
+            return _add_missing_config(veth_pair, inside, _find_container_veth(veth_pair, inside), deferred)
         except BaseException:
             remove(veth_pair.host_interface, host_netlink)
             raise
@@ -232,7 +232,7 @@ def _find_existing_container_veth(
     return None
 
 
-def _container_end(veth_pair: VethPair, container_netlink: Netlink) -> NetworkDevice:
+def _find_container_veth(veth_pair: VethPair, container_netlink: Netlink) -> NetworkDevice:
     link = find_link(container_netlink, veth_pair.request.interface)
     if link is None:
         raise EnvironmentFailure(f"cannot {veth_pair}: the interface was removed; the container may be stopping")

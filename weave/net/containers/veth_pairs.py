@@ -66,8 +66,8 @@ class VethPairManager:
         grants: Mapping[Key, AssignedAddresses],
         repairs: DriftRepairLog,
     ) -> None:
-        self.created = 0
-        self.removed = 0
+        self.created_count = 0
+        self.removed_count = 0
         self._source_guard = guard
         self._repair_log = repairs
         self._config = config
@@ -176,7 +176,9 @@ class VethPairManager:
             host_mac = self.host_end_name_and_mac(request.container, request.interface)[1]
             veth_pair = VethPair(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
             addresses = frozenset(Packed(address.packed) for address in request.addresses)
-            with self._source_guard.allow_with_rollback(GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)):
+            with self._source_guard.allow_with_rollback(
+                GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)
+            ):
                 async with self._pooled_netlink() as socket:
                     if request.waits_as is None:
                         job = partial(veth.attach, veth_pair, socket)
@@ -186,7 +188,7 @@ class VethPairManager:
         joined = _merge_veth_record(index, attachment, before)
         self.registry.put((request.container, request.interface), joined)
         self._pre_restart_assignments.pop((request.container, request.interface), None)
-        self.created += 1
+        self.created_count += 1
         self.allow_sibling_interface_ips([joined.attachment])
         return joined.attachment
 
@@ -233,7 +235,7 @@ class VethPairManager:
         self.registry.drop((container, interface))
         self._pre_restart_assignments.pop((container, interface), None)
         self._source_guard.revoke_source_addresses(name)
-        self.removed += existed
+        self.removed_count += existed
         return existed
 
     async def rename(self, container: str, interface: str, new_container: str) -> None:

@@ -111,7 +111,7 @@ class EncryptedTunnelCore:
             peer = self._peers[name]
             if link.mode is None:
                 continue
-            current = peer.key_exchange.current
+            current = peer.key_exchange.current_epoch
             is_ipsec = current is not None and link.mode is KernelTunnel.IPSEC
             held = (current.outbound_sa, current.inbound_sa) if current is not None and is_ipsec else ()
             keys_ = (
@@ -149,7 +149,9 @@ class EncryptedTunnelCore:
 
     def set_password_keys(self, password_keys: tuple[bytes, ...]) -> None:
         """Replace the pre-shared keys of the key exchange. Existing tunnels keep their keys until they are rekeyed."""
-        self._local_config = replace(self._local_config, identity=replace(self._local_config.identity, password_keys=password_keys))
+        self._local_config = replace(
+            self._local_config, identity=replace(self._local_config.identity, password_keys=password_keys)
+        )
         for peer in self._peers.values():
             peer.key_exchange.set_identity(self._local_config.identity)
 
@@ -238,7 +240,7 @@ class EncryptedTunnelCore:
         expired = set(association_ids)
         effects: list[Effect] = []
         for peer in self._peers.values():
-            current = peer.key_exchange.current
+            current = peer.key_exchange.current_epoch
             held = (current.inbound_sa, current.outbound_sa) if current is not None else ()
             if any(
                 association is not None and (association.destination, association.spi) in expired
@@ -309,7 +311,7 @@ class EncryptedTunnelCore:
 
     def _release_replaced_tunnels(self, peer: PeerTunnels, link: SecureLink) -> list[Effect]:
         """Remove the previous router process's tunnels to a peer, once a new tunnel to that peer works."""
-        current = peer.key_exchange.current
+        current = peer.key_exchange.current_epoch
         if current is None or not (self._adopted_keys or self._adopted_pairs):
             return []
         has_better = current.outbound_sa is not None or current.no_esp_reason or link.mode is KernelTunnel.WIREGUARD

@@ -55,10 +55,10 @@ class KeyExchange:
         entropy: Callable[[int], bytes],
         now: float,
     ) -> None:
-        self.current: KeyEpoch | None = None
+        self.current_epoch: KeyEpoch | None = None
         self.failure = ""
         """Why the last attempt failed, as shown to the operator."""
-        self.refused = 0
+        self.rejection_counts = 0
         self._identity = identity
         self._peer = peer
         self._static_key = static_key
@@ -97,8 +97,8 @@ class KeyExchange:
         self._address_pair = pair
         for epoch in self.epochs():
             self._drop_epoch(epoch)
-        if self.current is not None:
-            self.current = replace(self.current, inbound_sa=None, outbound_sa=None, no_esp_reason="")
+        if self.current_epoch is not None:
+            self.current_epoch = replace(self.current_epoch, inbound_sa=None, outbound_sa=None, no_esp_reason="")
         self._previous_epoch = None
         self._pending_exchange = None
         if pair is not None:
@@ -126,7 +126,7 @@ class KeyExchange:
         """Discard all keys that were negotiated with this peer; return the requests that remove their IPsec SAs."""
         for epoch in self.epochs():
             self._drop_epoch(epoch)
-        self.current = self._previous_epoch = self._pending_exchange = None
+        self.current_epoch = self._previous_epoch = self._pending_exchange = None
         effects = self._effects
         self._effects = []
         return effects
@@ -134,12 +134,12 @@ class KeyExchange:
     def epochs(self) -> list[KeyEpoch]:
         """Return the key epochs that are valid for inbound traffic, newest first."""
         pending = None if self._pending_exchange is None else self._pending_exchange.epoch
-        return [epoch for epoch in (pending, self.current, self._previous_epoch) if epoch is not None]
+        return [epoch for epoch in (pending, self.current_epoch, self._previous_epoch) if epoch is not None]
 
     def installed_associations(self) -> list[SecurityAssociation]:
         """Return the installed IPsec SAs. An unconfirmed key exchange has only an inbound SA."""
         held = [] if self._pending_exchange is None else [self._pending_exchange.epoch.inbound_sa]
-        for epoch in filter(None, (self.current, self._previous_epoch)):
+        for epoch in filter(None, (self.current_epoch, self._previous_epoch)):
             held += [epoch.inbound_sa, epoch.outbound_sa]
         return [association for association in held if association is not None]
 
@@ -174,7 +174,7 @@ class KeyExchange:
         except PskMismatchError:
             self.failure = "the peer uses a password that is not configured on this host"
         except RemoteError:
-            self.refused += 1
+            self.rejection_counts += 1
         return self._run_due_timers(now)
 
     def _on_offer(self, message: wire.KeyMessage, now: float) -> None:
@@ -234,11 +234,11 @@ class KeyExchange:
         if pending is not None and message.id == pending.epoch.id:
             self._verify_mac(pending.epoch, message)
             self._activate_pending_epoch(now)
-        elif self.current is None or message.id != self.current.id:
+        elif self.current_epoch is None or message.id != self.current_epoch.id:
             return
-        assert self.current is not None
-        self._verify_mac(self.current, message)
-        done = wire.confirmation_mac(keys.confirmation_key(self.current.send_key), wire.DONE, message.id)
+        assert self.current_epoch is not None
+        self._verify_mac(self.current_epoch, message)
+        done = wire.confirmation_mac(keys.confirmation_key(self.current_epoch.send_key), wire.DONE, message.id)
         self._effects.append(SendKeyExchangeMessage(wire.encode(wire.DONE, message.id, done)))
 
     def _activate_pending_epoch(self, now: float) -> None:
@@ -249,9 +249,9 @@ class KeyExchange:
         self._previous_until = now + limits.GRACE_S
 
     def _on_confirm_ack(self, message: wire.KeyMessage, now: float) -> None:
-        if self.current is None or message.id != self.current.id or self._confirm_message is None:
+        if self.current_epoch is None or message.id != self.current_epoch.id or self._confirm_message is None:
             return
-        self._verify_mac(self.current, message)
+        self._verify_mac(self.current_epoch, message)
         self._confirm_message = None
         self._confirm_at = inf
         self._previous_until = now + limits.GRACE_S
@@ -292,9 +292,13 @@ class KeyExchange:
 
         They suffice if IPsec is set up, was refused, or is not wanted. Without current keys, the result is False.
         """
-        if self.current is None:
+        if self.current_epoch is None:
             return False
-        return self._address_pair is None or self.current.outbound_sa is not None or bool(self.current.no_esp_reason)
+        return (
+            self._address_pair is None
+            or self.current_epoch.outbound_sa is not None
+            or bool(self.current_epoch.no_esp_reason)
+        )
 
     def _needs_rekey(self, now: float) -> bool:
         return not self._has_current_keys() or self._rekey_at <= now
@@ -309,7 +313,9 @@ class KeyExchange:
         self._attempt_at = now + self._backoff * self._rng.uniform(1.0, 1.25)
         self._backoff = min(2 * self._backoff, limits.MAX_OFFER_RETRY_S)
         if not self._is_initiator:
-            self._effects.append(SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._address_pair is not None]))))
+            self._effects.append(
+                SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._address_pair is not None])))
+            )
             return
         incarnation, number = self._latest_sent
         self._latest_sent = incarnation, number + 1
@@ -337,9 +343,12 @@ class KeyExchange:
 
     def _local_parameters(self, remote: KeyExchangeParameters | None) -> KeyExchangeParameters:
         """Return the local IPsec parameters for a key offer, or for the reply to the peer's offer."""
-        current = b"" if self.current is None else self.current.id
+        current = b"" if self.current_epoch is None else self.current_epoch.id
         local = KeyExchangeParameters(
-            pair=self._address_pair, incarnation=self._latest_sent[0], sequence=self._latest_sent[1], current_epoch=current
+            pair=self._address_pair,
+            incarnation=self._latest_sent[0],
+            sequence=self._latest_sent[1],
+            current_epoch=current,
         )
         if self._address_pair is None:
             return replace(local, no_esp_reason="the other end does not need IPsec now")
@@ -376,8 +385,8 @@ class KeyExchange:
         """Switch outbound traffic to the keys of a new epoch, and schedule the next rekey."""
         if self._previous_epoch is not None:
             self._drop_epoch(self._previous_epoch)
-        self._previous_epoch = self.current
-        self.current = epoch
+        self._previous_epoch = self.current_epoch
+        self.current_epoch = epoch
         self._previous_until = inf
         self._rekey_at = now + limits.REKEY_S * self._rng.uniform(1.0 - limits.REKEY_SPREAD, 1.0)
         self._backoff = limits.OFFER_RETRY_S

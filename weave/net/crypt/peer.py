@@ -124,7 +124,7 @@ class PeerTunnels:
 
     def desired_wireguard(self) -> DesiredWireGuardPeer | None:
         """Return the WireGuard peer configuration; None if the link does not use WireGuard or has no keys yet."""
-        epoch = self.key_exchange.current
+        epoch = self.key_exchange.current_epoch
         desired = self.desired
         if epoch is None or KernelTunnel.WIREGUARD not in self.candidate_tunnels():
             return None
@@ -244,7 +244,9 @@ class PeerTunnels:
         """Run the timers that are due."""
         if self._adopted_until <= now:
             self._adopted_tunnels = frozenset()
-        self._disabled_tunnels = {tunnel: failure for tunnel, failure in self._disabled_tunnels.items() if failure[1] > now}
+        self._disabled_tunnels = {
+            tunnel: failure for tunnel, failure in self._disabled_tunnels.items() if failure[1] > now
+        }
         local = self.candidate_tunnels()
         for tunnel in [tunnel for tunnel in self.monitors if tunnel not in local]:
             del self.monitors[tunnel]
@@ -258,7 +260,7 @@ class PeerTunnels:
                 )  # the other end may have lost the keys
         effects += self._reconcile_esp(local, now)
         effects += self._translate_key_effects(self.key_exchange.tick(now), now)
-        if KernelTunnel.WIREGUARD in local and self.key_exchange.current is not None:
+        if KernelTunnel.WIREGUARD in local and self.key_exchange.current_epoch is not None:
             self._start_monitor(KernelTunnel.WIREGUARD, now)
         return effects
 
@@ -287,7 +289,11 @@ class PeerTunnels:
 
     def _is_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
         monitor = self.monitors.get(tunnel)
-        return tunnel in self._adopted_tunnels and now < self._adopted_until and (monitor is None or monitor.phase != FAILED)
+        return (
+            tunnel in self._adopted_tunnels
+            and now < self._adopted_until
+            and (monitor is None or monitor.phase != FAILED)
+        )
 
     def _reconcile_esp(self, local: Sequence[KernelTunnel], now: float) -> list[Effect]:
         """Set up IPsec if WireGuard is unavailable or failed; tear IPsec down a while after WireGuard recovers."""
@@ -343,7 +349,7 @@ class PeerTunnels:
         return actions
 
     def _build_probe(self, tunnel: KernelTunnel, request: ProbeRequest, now: float) -> SendProbe:
-        epoch = self.key_exchange.current
+        epoch = self.key_exchange.current_epoch
         assert epoch is not None, "tunnels are monitored only once keys are agreed"
         probe = TunnelProbe(REQUEST, tunnel, self._is_verified(tunnel, now), epoch.id, request.token)
         size = self._large_probe_bytes(tunnel) if request.is_large else 0
@@ -366,10 +372,10 @@ class PeerTunnels:
         return packet - probe_messages.UDP_OVERHEAD[version]
 
     def _tunnel_unused_reason(self, tunnel: KernelTunnel, monitor: TunnelMonitor | None) -> str:
-        if self.key_exchange.current is None:
+        if self.key_exchange.current_epoch is None:
             return self.key_exchange.failure or "the key exchange with the peer has not completed yet"
         if tunnel is KernelTunnel.IPSEC and self._needs_esp and self.esp_in_use is None:
-            return self.key_exchange.current.no_esp_reason or "the IPsec key exchange has not completed yet"
+            return self.key_exchange.current_epoch.no_esp_reason or "the IPsec key exchange has not completed yet"
         if monitor is None:
             return "the tunnel is not needed"
         return monitor.reason or "the other end has not verified the tunnel yet"

@@ -333,7 +333,9 @@ class SecureLinks:
         if self._allowed_vxlan_sources is None:
             return None
         return [
-            encryption_filter_table(*self._allowed_vxlan_sources, port=self._config.datapath.port, probe_port=self._config.probe_port)
+            encryption_filter_table(
+                *self._allowed_vxlan_sources, port=self._config.datapath.port, probe_port=self._config.probe_port
+            )
         ]
 
     async def _reconcile_wireguard(self) -> None:

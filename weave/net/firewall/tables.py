@@ -37,7 +37,7 @@ class WeaveFirewallTables:
         self.masqueraded: frozenset[IPNetwork] = frozenset()
         self.subnets: frozenset[IPNetwork] = frozenset()
         """The subnets in which the bridge has an address of the host."""
-        self.local: frozenset[IPAddress] | None = None
+        self.source_preserving_ips: frozenset[IPAddress] | None = None
         """The local containers that see the addresses of external clients despite masquerading; None turns that off."""
         self._conntrack = ConntrackCleaner("masquerade", self._stale_conntrack_filter)
         self.table = ManagedTable(
@@ -62,7 +62,7 @@ class WeaveFirewallTables:
         self.masqueraded = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
         self._loaded_masqueraded_subnets = self.masqueraded
         nat = kernel.table_schema(NAT)
-        self.local = self._read_address_set(NAT, LOCAL) if nat is not None and nat.sets else None
+        self.source_preserving_ips = self._read_address_set(NAT, LOCAL) if nat is not None and nat.sets else None
 
     async def wipe(self) -> None:
         """Delete the nftables tables `weave` and `weave_nat`."""
@@ -77,7 +77,11 @@ class WeaveFirewallTables:
         """Scan only after a repair or a change of the subnets. Most loads only change peers or local containers."""
         if trio.current_time() >= self._nat_changed_at + RETRY_WINDOW_S:
             return None
-        return StaleEntryFilter(partial(is_stale_masquerade, self._loaded_masqueraded_subnets, former_subnets - self._loaded_masqueraded_subnets))
+        return StaleEntryFilter(
+            partial(
+                is_stale_masquerade, self._loaded_masqueraded_subnets, former_subnets - self._loaded_masqueraded_subnets
+            )
+        )
 
     def _read_address_set(self, table: TableName, name: str) -> frozenset[IPAddress]:
         return frozenset(
@@ -99,5 +103,7 @@ class WeaveFirewallTables:
             mac=naming.bridge_mac(config.peer),
             port=config.port,
         )
-        nat = nat_table(self.masqueraded, bridge=config.bridge, local=self.local, joined=config.joined_ranges)
+        nat = nat_table(
+            self.masqueraded, bridge=config.bridge, local=self.source_preserving_ips, joined=config.joined_ranges
+        )
         return [guard] if nat is None else [guard, nat]

@@ -62,19 +62,19 @@ class SleeveCore:
         self.refused: Counter[str] = Counter()
         self.receive_states: dict[int, ReceiveState] = {}
         """The receive state of each session, by local session index."""
-        self.incomplete: dict[int, ReceiveState] = {}
+        self.incomplete_sessions: dict[int, ReceiveState] = {}
         """The sessions that wait for fragments or for a missing frame batch. `Receiver` also adds sessions."""
         self.peers: dict[str, Peer] = {}
-        self.relaying = SleeveRelayRouter(Key(static.public), self.peers, self.refused)
+        self.relay_router = SleeveRelayRouter(Key(static.public), self.peers, self.refused)
         """The relaying state, both for local traffic and for traffic forwarded for other peers."""
-        self.idle = IdleLinks(
-            Key(static.public), self.peers, self.relaying, self.refused, self.send, self.schedule_timer
+        self.idle_links = IdleLinks(
+            Key(static.public), self.peers, self.relay_router, self.refused, self.send, self.schedule_timer
         )
         self._timers: list[tuple[float, str]] = []
         self._peers_by_key: dict[Key, Peer] = {}
         self._initiations: dict[int, Peer] = {}
         self._static_key_pair = static
-        self._path_quality_prober = PathQualityProber(Key(static.public), self.relaying, self.send)
+        self._path_quality_prober = PathQualityProber(Key(static.public), self.relay_router, self.send)
         self._random_bytes = random_bytes
         self._max_payload = max_payload
         self._handshake_limiter = HandshakeLimiter(random_bytes)
@@ -101,16 +101,16 @@ class SleeveCore:
                 peer = None
             if peer is None:
                 peer = self.peers[name] = self._peers_by_key[config.key] = Peer(config, self._max_payload)
-                self.relaying.add(peer)
+                self.relay_router.add(peer)
                 peer.handshake_at = now
             elif peer.config != config:
                 peer.config = config
-                self.idle.wake(peer, now)
+                self.idle_links.wake(peer, now)
                 if peer.needs_handshake(now):
-                    peer.attempts = 0
+                    peer.handshake_attempts = 0
                     peer.handshake_at = now
             self.schedule_timer(peer, now)
-        self.idle.wake_links_without_relay(now)
+        self.idle_links.wake_links_without_relay(now)
 
     def statuses(self) -> list[PeerStatus]:
         """Return the state of every path, sorted by peer."""
@@ -143,7 +143,7 @@ class SleeveCore:
         `previous_highest` is the highest sequence number that the session had received until then.
         """
         peer = receive_state.peer
-        peer.frames_at = now
+        peer.last_frame_at = now
         if (
             counter == previous_highest + 1
             and receive_state is peer.current
@@ -154,10 +154,10 @@ class SleeveCore:
             peer.received_at = now
             peer.unanswered_since = None
             return
-        self.idle.wake(peer, now)
+        self.idle_links.wake(peer, now)
         receive_state.recovery.record_arrival(counter, previous_highest, now)
         if counter > previous_highest + 1:
-            self.incomplete[receive_state.session.local] = receive_state
+            self.incomplete_sessions[receive_state.session.local] = receive_state
         self._on_authenticated_datagram(receive_state, address, now, is_newest=counter > previous_highest)
 
     # -- time ---------------------------------------------------------------------------------------------------
@@ -179,26 +179,26 @@ class SleeveCore:
         if peer.is_idle:
             return
         if peer.needs_handshake(now) and peer.handshake_at <= now:
-            if peer.is_waking and not peer.attempts:
+            if peer.is_waking and not peer.handshake_attempts:
                 self._request_peer_address(peer, now)  # the peer's NAT mapping may have changed
-            self._initiate_handshake(peer, now, self.relaying.handshake_addresses(peer))
+            self._initiate_handshake(peer, now, self.relay_router.handshake_addresses(peer))
         elif addresses := self._path_quality_prober.probe_and_select_path(peer, now):
             self._initiate_handshake(peer, now, addresses)
-        elif peer.relay is not None and not peer.supports_trials and peer.direct_at <= now:
-            peer.direct_at = now + limits.DIRECT_RETRY_S
+        elif peer.relay is not None and not peer.answers_quality_probes and peer.retry_direct_path_at <= now:
+            peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
             self._initiate_handshake(peer, now, direct_addresses(peer))
-        if peer.relay in self.peers and now - peer.located_at >= limits.RELOCATE_INTERVAL_S:
-            peer.located_at = now
+        if peer.relay in self.peers and now - peer.address_requested_at >= limits.RELOCATE_INTERVAL_S:
+            peer.address_requested_at = now
             self._send_control(self.peers[peer.relay], PeerAddressRequest(peer.config.key))
         if peer.next_probe_at(now) <= now:
             self._send_probe(peer, now)
-            self.idle.request_idle(peer, now)
+            self.idle_links.request_idle(peer, now)
         if peer.is_established:
             self._probe_path_mtu(peer, now)
         elif not peer.is_queueing_frames:
-            self.idle.drop_queue(peer)
+            self.idle_links.drop_queue(peer)
         if peer.config.rendezvous and not peer.is_direct:
-            self.idle.wake_links_without_relay(now)
+            self.idle_links.wake_links_without_relay(now)
 
     def schedule_timer(self, peer: Peer, now: float) -> None:
         """Schedule a peer's next timer. Call this after any change that may bring the peer's deadline forward."""
@@ -209,26 +209,26 @@ class SleeveCore:
 
     def send_nacks(self, now: float) -> None:
         """Send the retransmission requests that are due. This is cheap enough to run after every burst."""
-        for number, receive_state in list(self.incomplete.items()):
+        for number, receive_state in list(self.incomplete_sessions.items()):
             if (
-                receive_state.recovery.is_idle and not receive_state.reorder_buffer.waiting
+                receive_state.recovery.is_idle and not receive_state.reorder_buffer.waiting_batches
             ) or number not in self.receive_states:
-                del self.incomplete[number]
+                del self.incomplete_sessions[number]
                 continue
-            batches = receive_state.recovery.due_nacks(now, receive_state.peer.probes.rtt_s or 0.0)
+            batches = receive_state.recovery.due_nacks(now, receive_state.peer.probe_stats.rtt_s or 0.0)
             if batches:
                 self._send_control(receive_state.peer, Nack(tuple(batches)), receive_state)
 
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
         due = self._timers[0][0] if self._timers else FAR
-        if not self.incomplete:
+        if not self.incomplete_sessions:
             return due
         return min(
             due,
             *(
                 min(receive_state.recovery.deadline(), receive_state.reorder_buffer.deadline)
-                for receive_state in self.incomplete.values()
+                for receive_state in self.incomplete_sessions.values()
             ),
         )
 
@@ -256,7 +256,7 @@ class SleeveCore:
         self._initiations[initiation.local_index] = peer
         for address in addresses:
             self.send(peer, initiation.datagram, address)
-        if peer.attempts > 2 and now - peer.located_at >= limits.LOCATE_INTERVAL_S:
+        if peer.handshake_attempts > 2 and now - peer.address_requested_at >= limits.LOCATE_INTERVAL_S:
             self._request_peer_address(peer, now)
 
     def _handle_initiation(self, data: bytes, address: Address, now: float) -> None:
@@ -298,7 +298,7 @@ class SleeveCore:
         initiation = peer.initiations[local]
         self._forget_initiations(peer)
         session = handshake.complete_handshake(initiation, data, now)
-        peer.probes.latest_rtt_s = now - initiation.started_at
+        peer.probe_stats.latest_rtt_s = now - initiation.started_at
         self._establish_session(peer, self._add_session(peer, session), address, now)
         self._send_probe(peer, now)
 
@@ -325,11 +325,11 @@ class SleeveCore:
             peer.make_session_receive_only(receive_state) if yields else peer.set_current_session(receive_state)
         )
         has_moved = peer.record_datagram_received(address, now, is_newest=not yields)
-        self.relaying.record_peer_address(address, peer)
-        peer.direct_at = now + limits.DIRECT_RETRY_S
+        self.relay_router.record_peer_address(address, peer)
+        peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
         if is_new or has_moved:
             self.effects.append(PathEvent(peer.config.name, "established" if is_new else "moved", address))
-        if batches := self.idle.dequeue(peer):
+        if batches := self.idle_links.dequeue(peer):
             self.effects.append(SendQueuedBatches(peer, batches))
         self.schedule_timer(peer, now)
 
@@ -380,7 +380,7 @@ class SleeveCore:
     ) -> None:
         """Answer a path-quality probe or an idle request, or record its reply. The active path does not change."""
         peer = receive_state.peer
-        is_idle = message.has_idle_flag and self.idle.handle_idle_request(receive_state, address, now)
+        is_idle = message.has_idle_flag and self.idle_links.handle_idle_request(receive_state, address, now)
         if is_idle and peer.current is not None:
             self._drop_session(peer.make_session_receive_only(peer.current))  # frames in flight are still accepted
             peer.current = None
@@ -398,9 +398,9 @@ class SleeveCore:
         peer = receive_state.peer
         match message:
             case Probe():
-                peer.supports_trials = message.supports_quality_probes
-                receive_state.reassembly.announced_count = max(
-                    receive_state.reassembly.announced_count, message.batches_sent
+                peer.answers_quality_probes = message.supports_quality_probes
+                receive_state.reassembly.announced_batch_count = max(
+                    receive_state.reassembly.announced_batch_count, message.batches_sent
                 )
                 seen_at = None if relay_name_of(address) is not None else address
                 self._send_control(peer, ProbeReply(size, message.number, seen_at), receive_state)
@@ -416,8 +416,8 @@ class SleeveCore:
                 assert_never(other)
 
     def _handle_echo(self, peer: Peer, echo: ProbeReply, now: float) -> None:
-        peer.supports_trials = echo.supports_quality_probes
-        peer.probes.record_echo(echo.number, now)
+        peer.answers_quality_probes = echo.supports_quality_probes
+        peer.probe_stats.record_echo(echo.number, now)
         peer.mtu_search.record_success(echo.size)
 
     def _start_hole_punching(self, requester: Peer, key: Key, receive_state: ReceiveState) -> None:
@@ -436,13 +436,13 @@ class SleeveCore:
             return
         if location not in peer.address_hints:
             peer.address_hints = (location, *peer.address_hints)[: limits.MAX_HINTS]
-            peer.attempts = 0
+            peer.handshake_attempts = 0
             peer.handshake_at = now
             self.schedule_timer(peer, now)
 
     def _request_peer_address(self, peer: Peer, now: float) -> None:
-        peer.located_at = now
-        for relay in self.relaying.peers_to_ask_for_address(peer):
+        peer.address_requested_at = now
+        for relay in self.relay_router.peers_to_ask_for_address(peer):
             self._send_control(relay, PeerAddressRequest(peer.config.key))
 
     # -- probes -------------------------------------------------------------------------------------------------
@@ -455,10 +455,10 @@ class SleeveCore:
         assert peer.current is not None, "only established peers are probed"
         peer.probe_number = peer.probe_number + 1 & _LARGEST_NUMBER
         size = peer.mtu_search.size if peer.probe_number % 2 == 0 else 0
-        was_lost = peer.probes.consecutive_losses
-        peer.probes.record_sent(peer.probe_number, now)
+        was_lost = peer.probe_stats.consecutive_losses
+        peer.probe_stats.record_sent(peer.probe_number, now)
         peer.probe_at = now
-        if peer.probes.consecutive_losses > was_lost and peer.probe_number % 2 == 1:
+        if peer.probe_stats.consecutive_losses > was_lost and peer.probe_number % 2 == 1:
             # the lost probe is the previous one, which had full size
             peer.mtu_search.record_loss(now)
         self._send_control(peer, Probe(size, peer.probe_number, peer.current.session.batches_sent), size=size)
@@ -471,7 +471,7 @@ class SleeveCore:
 
     def send(self, peer: Peer, datagram: bytes, address: Address) -> None:
         """Send a datagram to a peer, directly or through a relay."""
-        sending = self.relaying.build_send_effect(peer, datagram, address)
+        sending = self.relay_router.build_send_effect(peer, datagram, address)
         if sending is not None:
             self.effects.append(sending)
 
@@ -490,7 +490,7 @@ class SleeveCore:
         # Only the current session may change the path: delayed datagrams of an older one must not switch it back.
         may_roam = receive_state is peer.current or (peer.relay is None and relay_name_of(address) is None)
         if peer.record_datagram_received(address, now, is_newest=is_newest and may_roam):
-            self.relaying.record_peer_address(address, peer)
+            self.relay_router.record_peer_address(address, peer)
             self.effects.append(PathEvent(peer.config.name, "moved", address))
 
     def _send_control(
@@ -525,9 +525,9 @@ class SleeveCore:
         peer = self.peers.pop(name)
         if self._peers_by_key.get(peer.config.key) is peer:
             del self._peers_by_key[peer.config.key]
-            self.relaying.remove(peer)
+            self.relay_router.remove(peer)
         self._forget_initiations(peer)
         self._path_quality_prober.forget(peer)
-        self.idle.drop_queue(peer)
+        self.idle_links.drop_queue(peer)
         for receive_state in peer.receive_states():
             self._drop_session(receive_state)

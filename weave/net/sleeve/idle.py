@@ -74,10 +74,10 @@ class IdleLinks:
         return (
             peer.config.on_demand
             and peer.is_established
-            and now - peer.frames_at >= limits.IDLE_AFTER_S
-            and peer.probes.rtt_s is not None
-            and not peer.probes.consecutive_losses
-            and peer.probes.loss <= limits.LOSS_WATCHED
+            and now - peer.last_frame_at >= limits.IDLE_AFTER_S
+            and peer.probe_stats.rtt_s is not None
+            and not peer.probe_stats.consecutive_losses
+            and peer.probe_stats.loss <= limits.LOSS_WATCHED
             and not self._relay_router.is_relay(peer)
         )
 
@@ -88,7 +88,7 @@ class IdleLinks:
         if peer.is_idle:
             peer.idle_relay = ""
             peer.is_waking = True
-            peer.attempts = 0
+            peer.handshake_attempts = 0
             peer.handshake_at = now
             self._schedule_timer(peer, now)
 
@@ -104,7 +104,7 @@ class IdleLinks:
         self.wake(peer, now)
         if not peer.is_queueing_frames:
             return False
-        peer.frames_at = now
+        peer.last_frame_at = now
         queue = self._queues.setdefault(peer, [])
         if len(queue) >= limits.WAKE_QUEUE_BATCHES or self._queued_bytes + len(batch) > limits.WAKE_QUEUE_BYTES:
             self._drop_counts[QUEUE_FULL] += 1

@@ -63,12 +63,12 @@ class DirectOrRelaySelector:
         "_holddown_s",
         "_holddown_until",
         "_is_leaving_direct",
-        "_required_sample_count",
         "_last_probe_number",
-        "_rtt_samples",
         "_pending_pairs",
         "_relays_tried",
+        "_required_sample_count",
         "_returned_at",
+        "_rtt_samples",
         "_sent_at",
         "is_relayed",
         "relay",
@@ -166,7 +166,9 @@ class DirectOrRelaySelector:
                 now >= self._holddown_until or self._count_losses(PathKind.RELAYED) > limits.RETURN_LOST
             )
         return (
-            is_suspect or any(direct is None for direct, _ in self._rtt_samples) or self._is_direct_slower(limits.TRIALS_FEW)
+            is_suspect
+            or any(direct is None for direct, _ in self._rtt_samples)
+            or self._is_direct_slower(limits.TRIALS_FEW)
         )
 
     def next_probe_at(self, interval_s: float) -> float:

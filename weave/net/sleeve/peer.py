@@ -30,22 +30,22 @@ class ReorderBuffer:
     Without this buffer, the containers' TCP connections would treat the late frames as lost and halve their rate.
     """
 
-    __slots__ = ("_queued_bytes", "deadline", "skipped_through", "waiting")
+    __slots__ = ("_queued_bytes", "deadline", "last_skipped_counter", "waiting_batches")
 
     def __init__(self) -> None:
         self.deadline = float("inf")
         """The deadline at which all buffered frame batches are delivered, even with gaps."""
-        self.skipped_through = -1
+        self.last_skipped_counter = -1
         """Missing frame batches up to this counter are no longer waited for."""
-        self.waiting: dict[int, bytes] = {}
+        self.waiting_batches: dict[int, bytes] = {}
         """The waiting frame batches, by counter."""
         self._queued_bytes = 0
 
     def add(self, counter: int, plaintext: bytes, now: float, rtt_s: float) -> None:
         """Buffer an out-of-order frame batch."""
-        if not self.waiting:
+        if not self.waiting_batches:
             self.deadline = now + min(limits.HOLD_MAX_S, limits.HOLD_S + 1.5 * rtt_s)
-        self.waiting[counter] = plaintext
+        self.waiting_batches[counter] = plaintext
         self._queued_bytes += len(plaintext)
         if self._queued_bytes > limits.HOLD_BYTES:
             self.deadline = now
@@ -54,13 +54,15 @@ class ReorderBuffer:
         """Return the frame batches that can now be delivered in sequence order."""
         is_over = now >= self.deadline
         ready = [
-            counter for counter in sorted(self.waiting) if is_over or oldest_missing is None or counter < oldest_missing
+            counter
+            for counter in sorted(self.waiting_batches)
+            if is_over or oldest_missing is None or counter < oldest_missing
         ]
         if is_over and ready:
-            self.skipped_through = ready[-1]
-        released = [self.waiting.pop(counter) for counter in ready]
+            self.last_skipped_counter = ready[-1]
+        released = [self.waiting_batches.pop(counter) for counter in ready]
         self._queued_bytes -= sum(map(len, released))
-        if not self.waiting:
+        if not self.waiting_batches:
             self.deadline = float("inf")
         elif released:
             self.deadline = max(self.deadline, now + limits.HOLD_S)
@@ -87,32 +89,32 @@ class Peer:
         "_max_payload",
         "address",
         "address_hints",
-        "attempts",
-        "comparison",
+        "address_requested_at",
+        "answers_quality_probes",
         "config",
         "cookie",
         "cookie_until",
         "current",
-        "direct_at",
-        "frames_at",
         "handshake_at",
+        "handshake_attempts",
         "idle_relay",
         "initiations",
         "is_waking",
-        "located_at",
+        "last_frame_at",
         "mtu_search",
+        "next_quality_probe_at",
+        "path_selector",
         "pending",
         "previous",
         "probe_at",
         "probe_number",
-        "probes",
+        "probe_stats",
         "received",
         "received_at",
         "relay_id",
+        "retry_direct_path_at",
         "scheduled_at",
         "sent",
-        "supports_trials",
-        "trial_at",
         "unanswered_since",
     )
 
@@ -128,15 +130,15 @@ class Peer:
         self.pending: list[ReceiveState] = []
         """Sessions that the peer initiated and has not yet confirmed by sending a datagram."""
         self.initiations: dict[int, Initiation] = {}
-        self.attempts = 0
+        self.handshake_attempts = 0
         self.handshake_at = NEVER
-        self.located_at = NEVER
-        self.direct_at = NEVER
+        self.address_requested_at = NEVER
+        self.retry_direct_path_at = NEVER
         """When to try the direct path again while the peer is reached through a relay."""
         self.cookie: bytes | None = None
         self.cookie_until = NEVER
         self.received_at = NEVER
-        self.frames_at = NEVER
+        self.last_frame_at = NEVER
         """When frames were last sent or received."""
         self.unanswered_since: float | None = None
         """The send time of the first frame since the last datagram from the peer."""
@@ -144,13 +146,13 @@ class Peer:
         self.probe_number = 0
         self.scheduled_at = FAR
         """When the core handles this peer's timers next."""
-        self.probes = ProbeStats()
+        self.probe_stats = ProbeStats()
         self._max_payload = max_payload
         self.mtu_search = PathMtuSearch(max_payload)
-        self.comparison = DirectOrRelaySelector()
-        self.supports_trials = False
+        self.path_selector = DirectOrRelaySelector()
+        self.answers_quality_probes = False
         """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
-        self.trial_at = FAR
+        self.next_quality_probe_at = FAR
         """When to compare the direct and the relayed path next."""
         self.idle_relay = ""
         """The rendezvous relay through which the link became idle; empty unless the link is idle."""
@@ -172,12 +174,12 @@ class Peer:
     @property
     def is_queueing_frames(self) -> bool:
         """Return whether frames wait for a handshake, because the link is waking and has not failed yet."""
-        return self.is_waking and self.attempts <= limits.WAKE_ATTEMPTS
+        return self.is_waking and self.handshake_attempts <= limits.WAKE_ATTEMPTS
 
     @property
     def is_direct(self) -> bool:
         """Return whether the peer has a session and answers probes on the direct path, without a relay."""
-        return self.is_established and self.relay is None and self.probes.consecutive_losses < limits.PROBES_LOST
+        return self.is_established and self.relay is None and self.probe_stats.consecutive_losses < limits.PROBES_LOST
 
     @property
     def relay(self) -> str | None:
@@ -203,13 +205,15 @@ class Peer:
         current = self.current
         if current is None:
             return not self.is_idle
-        return self.probes.consecutive_losses >= limits.PROBES_LOST or current.session.needs_rekey(now)
+        return self.probe_stats.consecutive_losses >= limits.PROBES_LOST or current.session.needs_rekey(now)
 
     def schedule_handshake_retry(self, now: float, jitter: float) -> None:
         """Count a handshake attempt and schedule the retry."""
-        least = limits.HANDSHAKE_ROUND_TRIPS * self.probes.latest_rtt_s
-        wait = min(max(limits.HANDSHAKE_RETRY_S * 2 ** min(self.attempts, 10), least), limits.HANDSHAKE_RETRY_MAX_S)
-        self.attempts += 1
+        least = limits.HANDSHAKE_ROUND_TRIPS * self.probe_stats.latest_rtt_s
+        wait = min(
+            max(limits.HANDSHAKE_RETRY_S * 2 ** min(self.handshake_attempts, 10), least), limits.HANDSHAKE_RETRY_MAX_S
+        )
+        self.handshake_attempts += 1
         self.handshake_at = now + wait * (1.0 + limits.HANDSHAKE_JITTER * jitter)
 
     def add_initiation(self, initiation: Initiation) -> list[int]:
@@ -245,10 +249,10 @@ class Peer:
         self.current = receive_state
         self.idle_relay = ""
         self.is_waking = False
-        self.attempts = 0
+        self.handshake_attempts = 0
         self.unanswered_since = None
-        self.probes.reset_losses()
-        self.probes.unanswered.clear()
+        self.probe_stats.reset_losses()
+        self.probe_stats.unanswered.clear()
         return dropped
 
     def make_session_receive_only(self, receive_state: ReceiveState | None) -> ReceiveState | None:
@@ -268,13 +272,13 @@ class Peer:
         if before != self.relay:
             # the relay header takes some room in each datagram
             self.mtu_search = PathMtuSearch(self._max_payload, RELAY_BYTES if self.relay is not None else 0)
-            self.comparison.set_relay(self.relay, now)
-            self.trial_at = now
+            self.path_selector.set_relay(self.relay, now)
+            self.next_quality_probe_at = now
         return True
 
     def record_frames_sent(self, now: float) -> bool:
         """Record that frames were sent to the peer; return whether the peer's timer must be rescheduled."""
-        self.frames_at = now
+        self.last_frame_at = now
         if self.unanswered_since is not None:
             return False
         self.unanswered_since = now
@@ -282,16 +286,16 @@ class Peer:
 
     def has_recent_traffic(self, now: float) -> bool:
         """Return whether frames were exchanged recently."""
-        return now - self.frames_at < limits.BUSY_FOR_S
+        return now - self.last_frame_at < limits.BUSY_FOR_S
 
     def next_probe_at(self, now: float) -> float:
         """Return the time to send the next probe."""
         if not self.is_established:
             return FAR
         suspect_at = FAR if self.unanswered_since is None else self.unanswered_since + limits.UNANSWERED_AFTER_S
-        if self.probes.consecutive_losses or suspect_at <= now:
+        if self.probe_stats.consecutive_losses or suspect_at <= now:
             return self.probe_at + limits.PROBE_UNANSWERED_S
-        is_watched = self.has_recent_traffic(now) or self.probes.loss > limits.LOSS_WATCHED
+        is_watched = self.has_recent_traffic(now) or self.probe_stats.loss > limits.LOSS_WATCHED
         regular = self.probe_at + (limits.PROBE_BUSY_S if is_watched else limits.PROBE_IDLE_S)
         return min(regular, suspect_at)
 
@@ -301,9 +305,9 @@ class Peer:
             return min((receive_state.session.expires_at for receive_state in self.receive_states()), default=FAR)
         due = min(self.next_probe_at(now), self.mtu_search.deadline() if self.is_established else FAR)
         if self.is_established:
-            due = min(due, self.trial_at)
-        if self.relay is not None and not self.supports_trials:
-            due = min(due, self.direct_at)
+            due = min(due, self.next_quality_probe_at)
+        if self.relay is not None and not self.answers_quality_probes:
+            due = min(due, self.retry_direct_path_at)
         if self.needs_handshake(now):
             return min(due, self.handshake_at)
         assert self.current is not None, "a peer without a session needs a handshake"
@@ -312,14 +316,14 @@ class Peer:
     def status(self) -> PeerStatus:
         """Return the state of the path to this peer, for the sleeve's status report to the router."""
         is_idle = self.is_idle or self.is_queueing_frames
-        is_up = is_idle or (self.is_established and self.probes.consecutive_losses < limits.PROBES_LOST)
-        direct, through = (self.comparison.quality_of(path) if self.relay is not None else None for path in PathKind)
+        is_up = is_idle or (self.is_established and self.probe_stats.consecutive_losses < limits.PROBES_LOST)
+        direct, through = (self.path_selector.quality_of(path) if self.relay is not None else None for path in PathKind)
         return PeerStatus(
             self.config.name,
             is_up,
             None if self.relay is not None else self.address,
-            self.probes.rtt_s,
-            self.probes.loss,
+            self.probe_stats.rtt_s,
+            self.probe_stats.loss,
             self.mtu_search.size,
             self.sent,
             self.received,

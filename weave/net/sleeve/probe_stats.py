@@ -6,7 +6,7 @@ from weave.net.sleeve import limits
 class ProbeStats:
     """The smoothed RTT and packet loss of one path."""
 
-    __slots__ = ("_loss_before", "consecutive_losses", "latest_rtt_s", "loss", "rtt_s", "unanswered")
+    __slots__ = ("_loss_at_last_echo", "consecutive_losses", "latest_rtt_s", "loss", "rtt_s", "unanswered")
 
     def __init__(self) -> None:
         self.rtt_s: float | None = None
@@ -15,7 +15,7 @@ class ProbeStats:
         self.loss = 0.0
         """The fraction of unanswered probes, as a moving average that excludes past outages."""
         self.consecutive_losses = 0
-        self._loss_before = 0.0
+        self._loss_at_last_echo = 0.0
         """The loss as of the last echo."""
         self.unanswered: dict[int, float] = {}
         """When each unanswered probe was sent, by its number."""
@@ -37,14 +37,14 @@ class ProbeStats:
             return
         self.reset_losses()
         self._add_loss_sample(0.0)
-        self._loss_before = self.loss
+        self._loss_at_last_echo = self.loss
         sample = self.latest_rtt_s = max(now - at, 1e-6)
         self.rtt_s = sample if self.rtt_s is None else self.rtt_s + limits.RTT_WEIGHT * (sample - self.rtt_s)
 
     def reset_losses(self) -> None:
         """Reset the loss tracking, because the path is responding again."""
         if self.consecutive_losses >= limits.PROBES_LOST:
-            self.loss = self._loss_before
+            self.loss = self._loss_at_last_echo
         self.consecutive_losses = 0
 
     def echo_timeout_s(self) -> float:
@@ -62,7 +62,15 @@ class PathMtuSearch:
     wire on the direct and the relayed path, so the same receive buffers fit both.
     """
 
-    __slots__ = ("_candidate_sizes", "_initial_size", "_retry_at", "_sizes", "consecutive_losses", "max_payload", "size")
+    __slots__ = (
+        "_candidate_sizes",
+        "_initial_size",
+        "_retry_at",
+        "_sizes",
+        "consecutive_losses",
+        "max_payload",
+        "size",
+    )
 
     def __init__(self, max_payload: int, overhead: int = 0) -> None:
         self._sizes = tuple(size - overhead for size in limits.SIZES)

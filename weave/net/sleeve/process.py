@@ -68,7 +68,7 @@ class SleeveProcess:
         self._has_changes = False
         """Whether a path changed since the last status report."""
         self._reported_at = 0.0
-        self._control_at = 0.0
+        self._next_control_poll_at = 0.0
         """The next time at which the control socket is served even if idle."""
         self._disconnected_at = time.monotonic()
         self._is_running = True
@@ -92,7 +92,7 @@ class SleeveProcess:
         return descriptor == self._tap or descriptor in self._receivers
 
     def _next_deadline(self) -> float:
-        deadline = self._control_at
+        deadline = self._next_control_poll_at
         if self._core is not None:
             deadline = min(deadline, self._core.next_tick_at())
             for receiver in self._receivers.values():
@@ -102,7 +102,7 @@ class SleeveProcess:
     def _handle_poll_events(self, ready: list[tuple[int, int]], now: float) -> None:
         """Forward frames first, then run timers, then serve the control socket."""
         has_frames = False
-        has_control = now >= self._control_at
+        has_control = now >= self._next_control_poll_at
         for descriptor, _ in ready:
             receiver = self._receivers.get(descriptor)
             if receiver is not None:
@@ -137,8 +137,8 @@ class SleeveProcess:
     def _release_reordered_batches(self, core: SleeveCore, now: float) -> None:
         """Deliver the frame batches whose reorder timeout has expired."""
         receiver = next(iter(self._receivers.values()))
-        for receive_state in core.incomplete.values():
-            if receive_state.reorder_buffer.waiting:
+        for receive_state in core.incomplete_sessions.values():
+            if receive_state.reorder_buffer.waiting_batches:
                 receiver.deliver_reordered(receive_state, now)
 
     def _apply_effects(self, core: SleeveCore, sender: Sender, now: float) -> None:
@@ -163,7 +163,7 @@ class SleeveProcess:
         self._read_control_messages(ready, now)
         self._send_status(now)
         wait_s = limits.STATUS_INTERVAL_S if self._control_socket.clients else _LONGEST_SLEEP_S
-        self._control_at = now + (_FLUSH_RETRY_S if self._control_socket.has_unsent_data else wait_s)
+        self._next_control_poll_at = now + (_FLUSH_RETRY_S if self._control_socket.has_unsent_data else wait_s)
 
     def _read_control_messages(self, ready: dict[int, int], now: float) -> None:
         self._control_socket.flush()
@@ -270,9 +270,11 @@ class SleeveProcess:
         for receiver in self._receivers.values():
             total += receiver.counters
         total["units asked for again"] = sum(
-            receive_state.recovery.requests for receive_state in self._core.receive_states.values()
+            receive_state.recovery.requested_batch_count for receive_state in self._core.receive_states.values()
         )
-        total["units lost"] = sum(receive_state.recovery.lost for receive_state in self._core.receive_states.values())
+        total["units lost"] = sum(
+            receive_state.recovery.lost_batch_count for receive_state in self._core.receive_states.values()
+        )
         return dict(total)
 
     def _udp_descriptors(self) -> list[int]:

@@ -121,8 +121,8 @@ class SleeveRelayRouter:
         able.sort(
             key=lambda other: (
                 other.config.on_demand,
-                other.probes.loss > LOSSY,
-                other.probes.rtt_s or FAR,
+                other.probe_stats.loss > LOSSY,
+                other.probe_stats.rtt_s or FAR,
                 other.config.name,
             )
         )
@@ -154,10 +154,14 @@ class SleeveRelayRouter:
         if peer.is_waking:
             relays = list(map(relay_address, self.candidate_relays(peer)))
             direct = [address for address in peer.candidate_addresses() if relay_name_of(address) is None]
-            return relays if relays and peer.attempts % 2 else [*direct, *relays]
-        if peer.address is not None and peer.relay is not None and peer.probes.consecutive_losses < limits.PROBES_LOST:
+            return relays if relays and peer.handshake_attempts % 2 else [*direct, *relays]
+        if (
+            peer.address is not None
+            and peer.relay is not None
+            and peer.probe_stats.consecutive_losses < limits.PROBES_LOST
+        ):
             return [peer.address]
-        has_failed = peer.attempts >= limits.RELAY_AFTER_ATTEMPTS
+        has_failed = peer.handshake_attempts >= limits.RELAY_AFTER_ATTEMPTS
         return [*peer.candidate_addresses(), *map(relay_address, self.candidate_relays(peer) if has_failed else ())]
 
     def is_relay(self, peer: Peer) -> bool:

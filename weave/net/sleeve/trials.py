@@ -28,30 +28,34 @@ class PathQualityProber:
 
         Return the addresses to which a handshake must be sent to switch paths; empty to stay on the current path.
         """
-        comparison = peer.comparison
+        comparison = peer.path_selector
         comparison.expire_probes(now)
-        peer.trial_at = FAR
+        peer.next_quality_probe_at = FAR
         if not self._should_compare_paths(peer, now):
             self.forget(peer)
             return ()
         interval_s = self._interval_s(peer, now)
         if comparison.next_probe_at(interval_s) <= now:
             self._send_probe_pair(peer, now)
-        peer.trial_at = comparison.next_probe_at(interval_s)
+        peer.next_quality_probe_at = comparison.next_probe_at(interval_s)
         if not self._is_path_selection_leader(peer) or peer.handshake_at > now or not comparison.should_switch(now):
             return ()
         return direct_addresses(peer) if comparison.is_relayed else [relay_address(comparison.relay)]
 
     def record_reply(self, peer: Peer, echo: ProbeReply, now: float) -> None:
         """Record the reply to a path-quality probe."""
-        peer.comparison.record_reply(echo.number >> 1, PathKind(echo.number & 1), now)
+        peer.path_selector.record_reply(echo.number >> 1, PathKind(echo.number & 1), now)
 
     def forget(self, peer: Peer) -> None:
         """Stop sending path-quality probes to this peer at the fast interval."""
         self._peers_needing_fast_probes.discard(peer.config.name)
 
     def _should_compare_paths(self, peer: Peer, now: float) -> bool:
-        if not peer.supports_trials or not peer.is_established or peer.probes.consecutive_losses >= limits.PROBES_LOST:
+        if (
+            not peer.answers_quality_probes
+            or not peer.is_established
+            or peer.probe_stats.consecutive_losses >= limits.PROBES_LOST
+        ):
             return False
         if peer.relay is not None:
             return True
@@ -62,16 +66,18 @@ class PathQualityProber:
             or self._relay_router.is_relay(peer)
         ):
             return False
-        peer.comparison.choose_relay(self._relay_router.candidate_relays(peer), now)
-        return bool(peer.comparison.relay)
+        peer.path_selector.choose_relay(self._relay_router.candidate_relays(peer), now)
+        return bool(peer.path_selector.relay)
 
     def _interval_s(self, peer: Peer, now: float) -> float:
         name = peer.config.name
-        urgent = peer.comparison.lacks_samples or (
+        urgent = peer.path_selector.lacks_samples or (
             self._is_path_selection_leader(peer)
-            and peer.comparison.needs_fast_probes(now, is_suspect=peer.probes.loss > LOSSY / 2)
+            and peer.path_selector.needs_fast_probes(now, is_suspect=peer.probe_stats.loss > LOSSY / 2)
         )
-        if urgent and (name in self._peers_needing_fast_probes or len(self._peers_needing_fast_probes) < limits.MAX_URGENT):
+        if urgent and (
+            name in self._peers_needing_fast_probes or len(self._peers_needing_fast_probes) < limits.MAX_URGENT
+        ):
             self._peers_needing_fast_probes.add(name)
             return limits.TRIAL_URGENT_S
         self._peers_needing_fast_probes.discard(name)
@@ -81,10 +87,10 @@ class PathQualityProber:
         """Send two path-quality probes simultaneously: one on the direct path and one through the relay."""
         assert peer.current is not None, "only established peers are compared"
         session = peer.current.session
-        number = peer.comparison.start_probe_pair(now)
+        number = peer.path_selector.start_probe_pair(now)
         for path, addresses in (
             (PathKind.DIRECT, direct_addresses(peer)),
-            (PathKind.RELAYED, [relay_address(peer.comparison.relay)]),
+            (PathKind.RELAYED, [relay_address(peer.path_selector.relay)]),
         ):
             trial = session.encrypt_control(
                 encode_control(Probe(0, number << 1 | path, session.batches_sent, is_quality_probe=True))

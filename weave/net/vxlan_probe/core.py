@@ -46,16 +46,16 @@ VxlanWay = VxlanPath  # the name in earlier releases
 
 
 class _VxlanPathState:
-    def __init__(self, path: VxlanPath, monitor: TunnelMonitor, grace_from: float) -> None:
+    def __init__(self, path: VxlanPath, monitor: TunnelMonitor, grace_period_start: float) -> None:
         self.path = path
         self.monitor = monitor
-        self.grace_from = grace_from
+        self.grace_period_start = grace_period_start
         """The start of the grace period in which unproven VXLAN is used; infinity once that period is over."""
 
     @property
     def unverified_grace_until(self) -> float:
         """Return the end of the grace period in which VXLAN is used although no probe has succeeded yet."""
-        return self.grace_from + VXLAN_GRACE_S * self.monitor.timeout_factor
+        return self.grace_period_start + VXLAN_GRACE_S * self.monitor.timeout_factor
 
     def deadline(self) -> float:
         return min(self.monitor.deadline(), self.unverified_grace_until)
@@ -93,7 +93,7 @@ class VxlanProbeCore:
             if peer is None or peer.path.address != path.address:
                 peer = self._peers[name] = _VxlanPathState(path, TunnelMonitor(now, self._entropy, VXLAN_SLOT_S), now)
             elif path.reachable and not peer.path.reachable:
-                peer.grace_from = now
+                peer.grace_period_start = now
                 peer.monitor.retry(now)
             elif peer.path.connected and not path.connected:
                 peer.monitor.probe_soon(now)
@@ -136,7 +136,7 @@ class VxlanProbeCore:
         late_s = now - min((self._deadlines[name] for name in overdue), default=now)
         if late_s > STALLED_S:
             for name, peer in self._peers.items():
-                peer.grace_from += late_s  # this router was delayed, not the peer
+                peer.grace_period_start += late_s  # this router was delayed, not the peer
                 self._deadlines[name] = peer.deadline()
         due = [(name, self._peers[name]) for name in overdue]
         return [emit for name, peer in due for emit in self._update_path(name, peer, now)]
@@ -150,13 +150,13 @@ class VxlanProbeCore:
         if peer.monitor.is_usable(now):
             self.broken.pop(name, None)
             if peer.unverified_grace_until <= now:
-                peer.grace_from = inf
+                peer.grace_period_start = inf
         elif peer.path.reachable:
             if peer.monitor.phase == FAILED or peer.unverified_grace_until <= now:
                 self.broken[name] = peer.monitor.reason or "the peer's probes do not arrive"
-                peer.grace_from = inf
-            elif peer.grace_from == inf and name not in self.broken:
-                peer.grace_from = now  # the peer's router may have restarted, and must prove the path again
+                peer.grace_period_start = inf
+            elif peer.grace_period_start == inf and name not in self.broken:
+                peer.grace_period_start = now  # the peer's router may have restarted, and must prove the path again
         self._deadlines[name] = peer.deadline()
         return [
             self._build_probe(

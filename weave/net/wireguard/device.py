@@ -125,5 +125,7 @@ class WireGuard:
 
     def _family_id(self) -> int:
         if not self._cached_family_id:
-            self._cached_family_id = read_family_id(self._generic_netlink.query(get_family(FAMILY), "find WireGuard in this kernel"))
+            self._cached_family_id = read_family_id(
+                self._generic_netlink.query(get_family(FAMILY), "find WireGuard in this kernel")
+            )
         return self._cached_family_id

@@ -95,7 +95,11 @@ class WorkloadIndex:
 
     def _stable_labels(self, pod: Pod) -> Labels:
         """Return the labels that identify a pod for as long as its workload exists."""
-        return {key: value for key, value in pod.labels.items() if key not in self._unselectable_label_keys and _is_stable_label(key)}
+        return {
+            key: value
+            for key, value in pod.labels.items()
+            if key not in self._unselectable_label_keys and _is_stable_label(key)
+        }
 
 
 def _is_stable_label(key: str) -> bool:

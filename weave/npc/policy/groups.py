@@ -298,7 +298,9 @@ class _CidrIndex:
     def blocks_containing(self, address: IPAddress) -> tuple[int, ...]:
         """Return the indexes of the blocks that contain an address."""
         number = int(address)
-        return tuple(index for index, (mask, network) in enumerate(self._masks_and_networks) if number & mask == network)
+        return tuple(
+            index for index, (mask, network) in enumerate(self._masks_and_networks) if number & mask == network
+        )
 
     def endpoint_groups(self) -> Iterator[EndpointGroup]:
         """Yield an endpoint group for each CIDR block in `blocks`, unless more specific blocks cover it completely."""

@@ -226,7 +226,9 @@ class Compiler:
         home = cluster.namespaces.get(pod.namespace)
         labels = NO_LABELS if home is None else home.labels
         policies = [
-            policy for policy in self._policies_by_namespace.get(pod.namespace, ()) if selector_matches(policy.pods, pod.labels)
+            policy
+            for policy in self._policies_by_namespace.get(pod.namespace, ())
+            if selector_matches(policy.pods, pod.labels)
         ]
         tiers = {
             tier: [

@@ -42,7 +42,7 @@ async def test_a_lease_ends_some_time_after_its_namespace(tmp_path: Path, autoju
     leases = IpamLeases(MemoryStore(), address_manager)  # type: ignore[arg-type]
     await leases.acquire(lease(netns), [AnyInSubnet()])
     async with trio.open_nursery() as nursery:
-        await nursery.start(leases.collector.run)
+        await nursery.start(leases.garbage_collector.run)
         await trio.sleep(GRACE_S * 3)
         assert address_manager.held
         netns.unlink()

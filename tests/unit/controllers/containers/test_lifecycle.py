@@ -177,7 +177,7 @@ async def test_a_container_that_ended_while_the_kernel_fails_is_forgotten_later(
         made.kernel.is_broken = True
         await made.containers.recovery.recover()
         async with trio.open_nursery() as nursery:
-            await nursery.start(made.containers.collector.run)
+            await nursery.start(made.containers.garbage_collector.run)
             await trio.sleep(GC_DEBOUNCE_S * 2)
             assert made.containers.attachments() != []
             made.kernel.is_broken = False
@@ -193,7 +193,7 @@ async def test_a_container_that_a_list_lacks_keeps_its_address_while_its_device_
         attached = await made.containers.attach(spec())
         key = attached.container, attached.interface
         made.kernel.unlisted.add(key)
-        await nursery.start(made.containers.collector.run)
+        await nursery.start(made.containers.garbage_collector.run)
         await trio.sleep(GC_RESYNC_S * 3)
         assert made.containers.attachments() == [attached]
         del made.kernel.inside[key]
@@ -351,7 +351,7 @@ def names(made: FakeHost, container: str) -> list[str]:
 async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         core = SimpleNamespace(has_clone=lambda: True)
-        components = SimpleNamespace(me=ME, mesh=SimpleNamespace(core=core), ipam=made.address_manager.ipam)
+        components = SimpleNamespace(local_peer=ME, mesh=SimpleNamespace(core=core), ipam=made.address_manager.ipam)
         control = RouterControl(components, on_stop=None)
         with pytest.raises(Conflict, match=r"another machine runs with the key .*--force"):
             await control.hand_over_ranges()

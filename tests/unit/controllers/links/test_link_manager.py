@@ -230,7 +230,7 @@ async def test_malformed_gossip_is_refused_and_the_link_stays(autojump_clock: Mo
     async with Host().running() as host:
         await host.set_peers(replace(h2(pp="not a port"), addresses=("not an address", str(H2_ADDRESS))))
         await host.receive(ANNOUNCEMENT, replace(ANNOUNCEMENT, value=b"\xc1"))
-        assert host.manager.refused["bad endpoint"] == 1
+        assert host.manager.rejection_counts["bad endpoint"] == 1
         assert (host.datapath.remotes, host.datapath.endpoints) == ([Remote(H2, H2_ADDRESS)], [WEB])
 
 

@@ -44,7 +44,7 @@ def test_a_late_member_is_served_as_soon_as_it_is_known() -> None:
 
 def test_a_group_with_members_on_this_host_alone_stays_here() -> None:
     made = groups()
-    made.local = MulticastMembership(frozenset({OTHER}), everything=False)
+    made.local_membership = MulticastMembership(frozenset({OTHER}), everything=False)
     made.receivers_by_group(PEERS, NOW)
     assert made.receivers_by_group(PEERS, LATER)[OTHER] == frozenset()
 

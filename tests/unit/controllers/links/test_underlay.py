@@ -9,7 +9,7 @@ from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.underlay import (
     LinkCapabilities,
     PeerUnderlay,
-    decide_link,
+    choose_link_mode,
     is_behind_nat,
     sleeve_addresses,
 )
@@ -40,7 +40,7 @@ ABLE = LinkCapabilities(supports_sleeve=True)
 
 
 def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
-    return decide_link(peer_, encrypts=encrypts, trusted_subnets=trusted, own_addresses=own, capabilities=ability)
+    return choose_link_mode(peer_, encrypts=encrypts, trusted_subnets=trusted, own_addresses=own, capabilities=ability)
 
 
 @pytest.mark.parametrize(

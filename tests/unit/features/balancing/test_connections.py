@@ -84,7 +84,7 @@ def test_a_former_backend_keeps_its_connections_until_its_container_is_removed()
     assert tracker.former_backends == {TCP: {BackendAddress(REMOVED, 8080)}}
     assert not tracker.take_snapshot(lambda: {REMOVED}, is_complete=False).needs_tcp_reset(connection("tcp", REMOVED))
     tracker.prune_removed_containers(())
-    assert (tracker.former_backends, tracker.must_scan) == ({}, True)
+    assert (tracker.former_backends, tracker.needs_conntrack_scan) == ({}, True)
     assert tracker.take_snapshot(set, is_complete=False).needs_tcp_reset(connection("tcp", REMOVED))
 
 
@@ -92,7 +92,7 @@ def test_a_new_backend_needs_no_scan() -> None:
     tracker = BackendTracker()
     tracker.take_snapshot(set, is_complete=True)
     tracker.update({TCP: POOL})
-    assert not tracker.must_scan
+    assert not tracker.needs_conntrack_scan
 
 
 def test_the_registry_returns_only_changed_frontends_and_resolves_conflicts_by_name() -> None:

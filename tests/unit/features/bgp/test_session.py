@@ -43,7 +43,7 @@ def test_a_new_session_sends_all_routes_and_then_end_of_rib() -> None:
     (kind, body), (_, end) = sent(session)
     assert (kind, body[-3:]) == (MessageType.UPDATE, b"\x0d\x0a\x20")
     assert end == bytes(4)
-    assert session.announced == {NETWORK}
+    assert session.announced_prefixes == {NETWORK}
 
 
 def test_only_changes_are_sent_later() -> None:

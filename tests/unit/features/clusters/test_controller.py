@@ -187,7 +187,7 @@ async def test_the_cluster_peer_is_the_rendezvous_relay_and_sends_no_tcp_keepali
     w1 = Host("w1", WEST)
     e1 = Host("e1", EAST, w1)
     async with started(w1, e1):
-        await until(lambda: e1.linked.rendezvous == {w1.me} and not e1.linked.on_demand)
+        await until(lambda: e1.linked.rendezvous_relays == {w1.me} and not e1.linked.on_demand_peers)
         await until(lambda: (keepalive_idle_s(e1), keepalive_idle_s(w1)) == ([4], [60]))
 
 
@@ -317,8 +317,8 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
                 e1.containers(),
                 w1.record_store.addresses("db"),
                 e1.record_store.addresses("web"),
-                w1.linked.joined,
-                e1.linked.joined,
+                w1.linked.joined_peers,
+                e1.linked.joined_peers,
             )
         )
         assert (w1.states(), e1.states()) == ({"west": "local", "east": "left"}, {"east": "left"})
@@ -396,7 +396,7 @@ async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answ
         async with started(e1):
             e1.run_container("db", "10.40.0.1")
             await until(lambda: w1.record_store.addresses("db.east"))
-        await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnelled)
+        await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnelled_peers)
         w1.inter.core._membership.forget_unreachable(trio.current_time() + 2 * FORGET_AFTER_S)
         assert e1.me in w1.inter.core.nicknames()
         assert w1.record_store.addresses("db.east") == [ip_address("10.40.0.1")]

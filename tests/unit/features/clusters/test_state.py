@@ -99,7 +99,7 @@ def test_a_cluster_that_has_left_needs_an_invitation_and_frees_its_range() -> No
 
 def test_a_cluster_that_has_left_keeps_its_own_connections_and_no_other_cluster() -> None:
     state = west(EAST, left=(WEST,))
-    assert state.joined == ()
+    assert state.joined_clusters == ()
     assert state.check_inbound_connection(WEST) is state.check_outbound_connection(WEST) is None
     assert [(row["Name"], row["State"]) for row in state.reports({H1, H2})] == [("west", "left")]
 
@@ -115,12 +115,12 @@ def test_of_two_clusters_that_registered_in_a_partition_the_one_in_use_stays() -
 def test_a_cluster_without_hosts_yields_its_range() -> None:
     state = west(EAST, NORTH)
     state.update({H3: NORTH})
-    assert state.joined == (NORTH,)
+    assert state.joined_clusters == (NORTH,)
 
 
 def test_an_unreachable_cluster_stays_joined() -> None:
     state = west(EAST)
-    assert state.joined == (EAST,)
+    assert state.joined_clusters == (EAST,)
     assert [(row["State"], row["Hosts"], row["ReachableHosts"]) for row in state.reports({H1})] == [
         ("local", 1, 1),
         ("unreachable", 1, 0),
@@ -169,7 +169,7 @@ def test_a_host_without_ipv6_keeps_the_ipv4_range_of_a_cluster_that_has_added_ip
 def test_a_cluster_that_has_left_does_not_return_under_a_new_name() -> None:
     state = west(left=(EAST,))
     assert state.check_inbound_connection(ORIENT, EAST_ID) == (RefusalReason.CLUSTER_LEFT, "orient")
-    assert changed(state, ORIENT, {H2: ORIENT}).joined == ()
+    assert changed(state, ORIENT, {H2: ORIENT}).joined_clusters == ()
     assert state.registration_for(EAST).id not in ("", EAST_ID)
 
 

@@ -167,9 +167,9 @@ def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
 @pytest.mark.parametrize(
     ("host", "state"),
     [
-        (HostNetnsFacts(dead_devices=frozenset({"br-1"})), "broken"),
+        (HostNetnsFacts(devices_without_carrier=frozenset({"br-1"})), "broken"),
         (HostNetnsFacts(container_bridges=frozenset({"br-1"})), "doubt"),
-        (HostNetnsFacts(dead_devices=frozenset({"br-2"})), "ok"),
+        (HostNetnsFacts(devices_without_carrier=frozenset({"br-2"})), "ok"),
     ],
 )
 def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetnsFacts, state: str) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from weave.api import codes
 from weave.api.check import HopKind
-from weave.features.diagnosis.facts import VipNeighbours
+from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.packets import confirm_vip_fault, evaluate_probes, explain_lan_probes
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter, parse_probe_id
 from weave.features.diagnosis.gather.probes import build_echo_request
@@ -231,7 +231,7 @@ def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None
         BlockingIOError(),
     )
     counter.counts_per_hop("h1")
-    assert counter.answers == {4000: "answered", 4001: "refused"}
+    assert counter.probe_outcomes == {4000: "answered", 4001: "refused"}
 
 
 def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
@@ -262,5 +262,5 @@ def test_a_syn_ack_alone_is_no_working_connection(stalled: int, severity: str) -
 def test_a_vip_fault_needs_evidence_from_the_lan(is_answered: bool, vip_macs: str, owner_macs: str, code: str) -> None:
     kind = codes.VIP_ANSWERED_BY_OTHER if is_answered else codes.VIP_NO_ARP_REPLY
     fault = kind.finding(flow="tcp/80", host="h1", address=A, owner="h2")
-    neighbours = VipNeighbours(A, "eth0", frozenset(vip_macs), frozenset(owner_macs), bool(owner_macs))
+    neighbours = VipArpReplies(A, "eth0", frozenset(vip_macs), frozenset(owner_macs), bool(owner_macs))
     assert confirm_vip_fault(fault, "tcp/80", "h1", "h2", neighbours).code == code

@@ -236,7 +236,7 @@ async def test_a_new_network_gets_a_subnet_that_a_reachable_host_owns(
     owned: str, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     space = ip_network(owned)
-    monkeypatch.setattr(SubnetAllocator, "reachable_space", lambda *_: [(int(space[0]), int(space[-1]) + 1)])
+    monkeypatch.setattr(SubnetAllocator, "ranges_of_reachable_hosts", lambda *_: [(int(space[0]), int(space[-1]) + 1)])
     async with fake_host() as home, trio.open_nursery() as nursery:
         engine = FakeEngine()
         driver = made(home, engine)

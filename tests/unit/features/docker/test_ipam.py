@@ -68,7 +68,7 @@ async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_
     async with running_driver() as (_, engine, driver):
         await driver._addresses.store_addresses("web", [[parse_interface("10.32.0.5/24")]])
         await trio.sleep(UNUSED_S)
-        assert not driver._networks.previous_addresses.reserved
+        assert not driver._networks.previous_addresses.reserved_addresses
         engine.containers, engine.locked = [listed("web", state="created")], {"web"}
         assert (await join(driver))[0] == "10.32.0.5/24"
 
@@ -79,7 +79,7 @@ async def test_a_dual_stack_container_outside_all_networks_can_be_recorded(autoj
         await driver._addresses.store_addresses(
             "web", [[parse_interface("fd00:99::2/64"), parse_interface("10.99.0.2/24")]]
         )
-        assert "web" in driver._networks.previous_addresses.reserved
+        assert "web" in driver._networks.previous_addresses.reserved_addresses
 
 
 async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: MockClock) -> None:

@@ -67,7 +67,7 @@ class Router(Host):
                 self.store,
                 self.record_store,
                 self.clusters.clusters_by_peer,
-                lambda: self.clusters.state.joined,
+                lambda: self.clusters.state.joined_clusters,
                 self.linked.reachable,
                 lambda: self.attached,
                 lambda: self.services,

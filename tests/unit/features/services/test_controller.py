@@ -132,7 +132,7 @@ async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, 
 async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
     host: Host, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
-    table = host.services._balancer.host_client
+    table = host.services._balancer.host_client_table
     table.update({Frontend(SERVICE_IP, "udp", 53): EMPTY})
     await table.wait_until_applied()
     table.update({Frontend(SERVICE_IP, "udp", 53): None})

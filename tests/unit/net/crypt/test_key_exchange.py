@@ -120,9 +120,9 @@ def test_reply_to_a_stale_offer_agrees_no_keys_and_is_bound_to_that_offer() -> N
         if isinstance(effect, SendKeyExchangeMessage)
     ]
     assert [payload[0] for payload in reported] == [wire.STALE]
-    before = pair.ends[LOW].refused
+    before = pair.ends[LOW].rejection_counts
     assert pair.ends[LOW].handle_message(bytes([wire.ACCEPT]) + reported[0][1:], pair.now) == []
-    assert (pair.ends[LOW].current, pair.ends[LOW].refused) == (None, before + 1)
+    assert (pair.ends[LOW].current_epoch, pair.ends[LOW].rejection_counts) == (None, before + 1)
     pair.run(limits.MAX_OFFER_RETRY_S)
     raised = pair.ends[LOW]._latest_sent
     pair.ends[LOW].handle_message(reported[0], pair.now)
@@ -206,7 +206,7 @@ def test_a_password_is_changed_without_an_outage() -> None:
     pair = Pair(1, passwords={LOW: (PASSWORD, OTHER_PASSWORD), HIGH: (OTHER_PASSWORD, PASSWORD)})
     pair.want(LOW, HIGH)
     pair.run(1.0)
-    epochs = [pair.ends[name].current for name in (LOW, HIGH)]
+    epochs = [pair.ends[name].current_epoch for name in (LOW, HIGH)]
     assert [epoch and epoch.password_derived_key for epoch in epochs] == [OTHER_PASSWORD, OTHER_PASSWORD]
 
 
@@ -217,7 +217,7 @@ def test_nat_prevents_associations_and_is_reported() -> None:
     pair.perform(HIGH, pair.ends[HIGH].set_underlay_ips(natted, 0.0))
     pair.run(MINUTE_S)
     assert not pair.kernels[LOW].installed
-    assert "NAT" in (pair.ends[LOW].current or pair.ends[HIGH].current).no_esp_reason  # type: ignore[union-attr]
+    assert "NAT" in (pair.ends[LOW].current_epoch or pair.ends[HIGH].current_epoch).no_esp_reason  # type: ignore[union-attr]
 
 
 def test_without_ipsec_keys_are_agreed_all_the_same() -> None:
@@ -257,7 +257,7 @@ def test_a_third_peer_cannot_offer_in_anothers_name() -> None:
     pair.ends[HIGH]._static_key = bytes(32)
     pair.run(1.0)
     assert pair.agreed[HIGH] == []
-    assert pair.ends[HIGH].refused > 0
+    assert pair.ends[HIGH].rejection_counts > 0
 
 
 def test_replayed_offer_changes_nothing() -> None:

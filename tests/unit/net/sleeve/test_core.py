@@ -405,7 +405,7 @@ def test_full_fragments_fit_through_a_third() -> None:
 def test_nothing_is_relayed_for_unknown_hosts() -> None:
     net = Net("abc")
     net.run(1.0)
-    take = net.hosts["b"].core.relaying.handle_relayed
+    take = net.hosts["b"].core.relay_router.handle_relayed
     to, origin = (relay_id_of(Key(key_pair(name).public)) for name in "ca")
     for source, claimed in ((("198.51.100.66", 1), origin), (place("c"), origin), (place("a"), b"x" * 8)):
         assert take(RELAY_HEAD.pack(DatagramType.RELAYED, 1, to, claimed) + b"payload", source) is None

@@ -246,7 +246,7 @@ def test_what_the_library_moved_counts_for_the_peer(pair: tuple[End, End], clock
     exchange(clock, a, b, *[a.frame(b, bytes(100))] * 20)
     there, here = a.core.peers["b"], b.core.peers["a"]
     assert there.sent == here.received == 20 * (4 + len(a.frame(b, bytes(100))))
-    assert there.unanswered_since == there.frames_at == here.received_at == clock.now
+    assert there.unanswered_since == there.last_frame_at == here.received_at == clock.now
     exchange(clock, b, a, b.frame(a, b"an answer"))
     assert there.unanswered_since is None
 

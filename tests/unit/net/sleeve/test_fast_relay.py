@@ -89,7 +89,7 @@ def test_cached_route_is_forwarded_without_python(relay: Relay, count: int) -> N
 def test_burst_with_foreign_headers_is_filtered_like_single_datagrams(relay: Relay, places: list[int]) -> None:
     for spoil in SPOILS:
         datagrams = [spoil(each) if place in places else each for place, each in enumerate(relay.fragments())]
-        wanted = expected(relay.b.core.relaying, datagrams, relay.a.address)
+        wanted = expected(relay.b.core.relay_router, datagrams, relay.a.address)
         for _ in range(2):  # the first burst may add a route
             assert relay.forward(datagrams) == [each for address, each in wanted if address == relay.c.address]
 
@@ -98,7 +98,7 @@ def test_burst_with_foreign_headers_is_filtered_like_single_datagrams(relay: Rel
 def test_truncated_last_datagram_is_filtered_like_a_single_datagram(relay: Relay, length: int) -> None:
     *datagrams, last = relay.fragments()
     datagrams.append(last[:length])
-    wanted = expected(relay.b.core.relaying, datagrams, relay.a.address)
+    wanted = expected(relay.b.core.relay_router, datagrams, relay.a.address)
     assert relay.forward(datagrams) == [each for _, each in wanted]
 
 
@@ -115,7 +115,7 @@ def test_route_ends_when_a_peer_is_removed(relay: Relay, removed: str) -> None:
 
 
 def test_route_ends_when_the_next_hop_is_down(relay: Relay) -> None:
-    relay.b.core.peers["c"].probes.consecutive_losses = limits.PROBES_LOST
+    relay.b.core.peers["c"].probe_stats.consecutive_losses = limits.PROBES_LOST
     assert not relay.forward(relay.fragments())
 
 

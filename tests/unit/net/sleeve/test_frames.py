@@ -86,7 +86,7 @@ def test_a_unit_that_comes_in_two_goes_is_put_together(pair: tuple[End, End], cl
             a.sockets.send(datagram, b.address)
         b.turn(clock.now)
     assert b.frames == [a.frame(b, payload)]
-    assert not b.core.incomplete
+    assert not b.core.incomplete_sessions
 
 
 @pytest.mark.slow
@@ -104,7 +104,7 @@ def test_fragments_in_disorder_and_twice_make_the_unit_once(pair: tuple[End, End
         if rng.random() < 0.2:
             b.turn(clock.now)
     clock.run([b], lambda: len(b.frames) >= len(payloads))
-    clock.run([b], lambda: not b.core.incomplete)
+    clock.run([b], lambda: not b.core.incomplete_sessions)
     assert sorted(b.frames) == sorted(a.frame(b, payload) for payload in payloads)
 
 
@@ -158,8 +158,8 @@ def test_the_newest_unit_is_delivered_once_it_is_whole_and_is_not_taken_for_lost
         a.sockets.send(datagram, b.address)
     clock.run([a, b], lambda: bool(b.frames))
     assert b.frames == [a.frame(b, payload)]
-    clock.run([a, b], lambda: not b.core.incomplete)
-    assert not any(inbox.recovery.lost for inbox in b.core.receive_states.values())
+    clock.run([a, b], lambda: not b.core.incomplete_sessions)
+    assert not any(inbox.recovery.lost_batch_count for inbox in b.core.receive_states.values())
 
 
 def test_small_units_that_are_lost_are_sent_again_too(pair: tuple[End, End], clock: Clock) -> None:

@@ -233,7 +233,7 @@ def test_the_queue_is_bounded_and_a_link_that_does_not_wake_is_reported_down() -
     core = net.hosts["a"].core
     assert (core.refused[QUEUE_FULL], core.refused[WAKE_FAILED]) == (3, limits.WAKE_QUEUE_BATCHES)
     assert not link(net).status().established
-    assert not core.idle.enqueue(link(net), b"late", net.now)
+    assert not core.idle_links.enqueue(link(net), b"late", net.now)
     cut(net)
     net.run(10)
     assert (link(net).is_direct, net.hosts["b"].received) == (True, [])

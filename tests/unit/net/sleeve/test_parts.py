@@ -84,7 +84,7 @@ def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: rando
     done = [reassembly.add(7, len(pieces), index, pieces[index], 0.0) for index in reorder_buffer]
     assert done[-1] == unit
     assert done[:-1] == [None] * (len(pieces) - 1)
-    assert not reassembly.partial
+    assert not reassembly.partial_batches
 
 
 @pytest.mark.parametrize(
@@ -94,27 +94,27 @@ def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: rando
 def test_fragments_that_cannot_be_are_dropped(counter: int, total: int, index: int) -> None:
     reassembly = BatchReassembler(ReplayWindow())
     assert reassembly.add(counter, total, index, b"x", 0.0) is None
-    assert reassembly.dropped == 1
-    assert all(unit.length == 0 for unit in reassembly.partial.values())
+    assert reassembly.dropped_count == 1
+    assert all(unit.length == 0 for unit in reassembly.partial_batches.values())
 
 
 def test_what_waits_for_fragments_is_bounded() -> None:
     reassembly = BatchReassembler(ReplayWindow())
     for counter in range(2 * limits.MAX_PARTIAL):
         reassembly.add(counter, 3, 0, bytes(1400), 0.0)
-    assert sorted(reassembly.partial) == list(range(limits.MAX_PARTIAL, 2 * limits.MAX_PARTIAL))
+    assert sorted(reassembly.partial_batches) == list(range(limits.MAX_PARTIAL, 2 * limits.MAX_PARTIAL))
     big = BatchReassembler(ReplayWindow())
     for counter in range(limits.MAX_PARTIAL):
         for index in range(100):
             big.add(counter, 101, index, bytes(650), 0.0)
-    assert sum(unit.length for unit in big.partial.values()) <= limits.MAX_PARTIAL_BYTES
+    assert sum(unit.length for unit in big.partial_batches.values()) <= limits.MAX_PARTIAL_BYTES
 
 
 def test_a_unit_longer_than_any_is_thrown_away() -> None:
     reassembly = BatchReassembler(ReplayWindow())
     for index in range(limits.MAX_BATCH // 8000 + 1):
         reassembly.add(0, 20, index, bytes(8000), 0.0)
-    assert not reassembly.partial
+    assert not reassembly.partial_batches
 
 
 # -- recovery ------------------------------------------------------------------------------------------------------
@@ -144,7 +144,7 @@ def test_a_gap_is_asked_for_after_a_moment_and_a_few_times() -> None:
         now += 0.05
         asked += bool(it.due_nacks(now, 0.01))
     assert asked == limits.NACKS
-    assert it.lost == 2
+    assert it.lost_batch_count == 2
 
 
 def test_reordering_alone_requests_no_retransmission() -> None:
@@ -169,7 +169,7 @@ def test_a_long_hole_is_an_outage_and_not_asked_for_as_a_whole() -> None:
     arrive(it, window, 0, 1.0)
     arrive(it, window, 100_000, 1.0)
     assert len(it.due_nacks(2.0, 0.0)) == limits.MAX_NACK_ITEMS
-    assert it.lost == 100_000 - 1 - limits.MAX_MISSING
+    assert it.lost_batch_count == 100_000 - 1 - limits.MAX_MISSING
 
 
 @pytest.mark.parametrize("total", [1, 8, 40, 160])
@@ -199,14 +199,14 @@ def test_units_are_delivered_in_order() -> None:
     assert reorder_buffer.pop_deliverable_batches(1, 0.001) == []
     reorder_buffer.add(1, b"1", 0.002, 0.0)
     assert reorder_buffer.pop_deliverable_batches(None, 0.002) == [b"1", b"2", b"3"]
-    assert not reorder_buffer.waiting
+    assert not reorder_buffer.waiting_batches
 
 
 def test_no_unit_waits_for_ever_nor_do_too_many() -> None:
     reorder_buffer = ReorderBuffer()
     reorder_buffer.add(3, b"3", 0.0, 10.0)
     assert reorder_buffer.pop_deliverable_batches(1, limits.HOLD_MAX_S) == [b"3"]
-    assert reorder_buffer.skipped_through == 3
+    assert reorder_buffer.last_skipped_counter == 3
     for counter in range(5, 200):
         reorder_buffer.add(counter, bytes(60_000), 1.0, 10.0)
         if reorder_buffer.pop_deliverable_batches(4, 1.0):

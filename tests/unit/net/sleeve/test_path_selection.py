@@ -205,7 +205,7 @@ def test_older_peers_get_no_trials_and_are_probed_by_handshakes(monkeypatch: pyt
     talk.spoil("a", "c", 0.0)
     assert talk.run(20.0, (None, None)) < 2 * limits.DIRECT_RETRY_S
     assert not any(
-        host.core.peers[name].comparison.quality_of(path)
+        host.core.peers[name].path_selector.quality_of(path)
         for host in talk.net.hosts.values()
         for name in host.core.peers
         for path in (0, 1)

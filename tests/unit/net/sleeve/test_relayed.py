@@ -219,7 +219,7 @@ def check(trio: Trio, sender: End, datagrams: list[bytes], now: float) -> None:
     """Have b take in what came joined, and see that it does what it does with each by itself."""
     b, refused = trio.b, trio.b.core.refused
     refused.clear()
-    wanted, counted = expected(b.core.relaying, datagrams, sender.address), +refused
+    wanted, counted = expected(b.core.relay_router, datagrams, sender.address), +refused
     refused.clear()
     for end in (trio.a, trio.c):
         end.waiting()
@@ -306,7 +306,7 @@ def test_a_unit_that_comes_in_two_goes_is_put_together(trio: Trio, clock: Clock,
         burst(b, part, c.address)
         c.turn(clock.now)
     assert c.frames == [trio.a.frame(c, payload)]
-    assert not c.core.incomplete
+    assert not c.core.incomplete_sessions
 
 
 @pytest.mark.slow
@@ -335,7 +335,7 @@ def test_parts_in_disorder_and_twice_make_each_unit_once(trio: Trio, clock: Cloc
         burst(b, part, c.address)
         if rng.random() < 0.5:
             c.turn(clock.now)
-    trio.run(clock, lambda: len(c.frames) >= len(payloads) and not c.core.incomplete)
+    trio.run(clock, lambda: len(c.frames) >= len(payloads) and not c.core.incomplete_sessions)
     assert sorted(c.frames) == sorted(trio.a.frame(c, payload) for payload in payloads)
 
 

@@ -56,7 +56,7 @@ class Host:
     def unit(self, peer: str, plain: bytes, now: float) -> list[tuple[bytes, Address]]:
         """Seal a unit and return its datagrams."""
         there = self.core.peers[peer]
-        if there.current is None and self.core.idle.enqueue(there, plain, now):
+        if there.current is None and self.core.idle_links.enqueue(there, plain, now):
             return []
         assert there.current is not None
         assert there.address is not None
@@ -74,7 +74,7 @@ class Host:
 
     def take(self, datagram: bytes, source: Address, now: float) -> None:
         if datagram and datagram[0] == DatagramType.RELAYED:
-            taken = self.core.relaying.handle_relayed(datagram, source)
+            taken = self.core.relay_router.handle_relayed(datagram, source)
             if isinstance(taken, SendDatagram):
                 self.core.effects.append(taken)
             elif taken is not None:
@@ -87,7 +87,7 @@ class Host:
         inbox = self.core.receive_states.get(receiver)
         if inbox is None:
             return
-        self.core.incomplete[receiver] = inbox
+        self.core.incomplete_sessions[receiver] = inbox
         sealed: bytes | None = datagram[HEADER_BYTES:]
         if total != 1 or index:
             sealed = inbox.reassembly.add(counter, total, index, datagram[HEADER_BYTES:], now)

@@ -12,7 +12,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import BROKEN, WARNING, Finding
-from weave.features.diagnosis.facts import VipNeighbours
+from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.quality import format_milliseconds
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
 from weave.features.diagnosis.status import RouterStatus
@@ -118,7 +118,7 @@ def explain_lan_probes(packets: ProbeResult, address: IPAddress, owner: str, *, 
     return None
 
 
-def confirm_vip_fault(fault: Finding, flow: str, host: str, owner: str, neighbours: VipNeighbours) -> Finding:
+def confirm_vip_fault(fault: Finding, flow: str, host: str, owner: str, neighbours: VipArpReplies) -> Finding:
     """Return a fault of `explain_lan_probes` if the MACs on the LAN confirm it; otherwise a warning.
 
     A host that cannot resolve the owner's own address proves nothing about the VIP. Neither does an empty capture.

@@ -6,7 +6,7 @@ from itertools import combinations
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
-from weave.features.diagnosis.facts import ArpReplies, ComparedRouterSettings, TcAndXfrmState
+from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare, TcAndXfrmState
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
 """The finding categories that are common on healthy hosts, and reported only as the cause of another finding."""
@@ -28,7 +28,7 @@ def loss_cause_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]:
 def neighbour_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, ComparedRouterSettings | None],
+    settings: Mapping[str, HostSettingsToCompare | None],
     failing: Collection[str],
 ) -> Iterator[Finding]:
     """Yield a finding for each host with a duplicate MAC or IP address.
@@ -61,7 +61,7 @@ def neighbour_findings(
 def proxy_arp_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, ComparedRouterSettings | None],
+    settings: Mapping[str, HostSettingsToCompare | None],
     failing: Collection[str],
 ) -> Iterator[Finding]:
     """Yield a warning for each `failing` host for which only a proxy answers ARP. In a cloud, a proxy is normal."""
@@ -73,7 +73,7 @@ def proxy_arp_findings(
 
 
 def default_route_findings(
-    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, ComparedRouterSettings | None]
+    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, HostSettingsToCompare | None]
 ) -> Iterator[Finding]:
     """Yield a warning for each VIP whose owner has no default route, although another host has one."""
     routes = {
@@ -88,7 +88,7 @@ def default_route_findings(
             yield codes.VIP_OWNER_NO_DEFAULT_ROUTE.finding(owner, owner=owner, address=vip, peer=peer)
 
 
-def _all_macs(settings: ComparedRouterSettings | None) -> set[str]:
+def _all_macs(settings: HostSettingsToCompare | None) -> set[str]:
     return set() if settings is None else {*settings.underlay_macs, *settings.nic_macs}
 
 
@@ -97,7 +97,7 @@ def _duplicate_mac_finding(one: str, other: str, mac: str) -> Finding:
 
 
 def setting_mismatch_findings(
-    host: str, local: ComparedRouterSettings, others: Mapping[str, ComparedRouterSettings | None]
+    host: str, local: HostSettingsToCompare, others: Mapping[str, HostSettingsToCompare | None]
 ) -> Iterator[Finding]:
     """Yield a finding for each setting that differs between this host and `others`.
 

@@ -50,7 +50,7 @@ class PacketCounter:
     def __init__(self, probe: ProbeFilter, devices: Mapping[CapturePoint, str]) -> None:
         """Start counting. `devices` has the interface of each capture point; the name "" means all interfaces."""
         self._probe = probe
-        self.answers: dict[int, str] = {}
+        self.probe_outcomes: dict[int, str] = {}
         """After `counts_per_hop`: the outcome of each answered probe, by mark. A TCP reset is `refused`."""
         self._sockets: dict[CapturePoint, socket.socket] = {}
         for point, device in devices.items():
@@ -75,7 +75,9 @@ class PacketCounter:
             while True:
                 seen.add(probe_id := parse_probe_id(frame := self._sockets[point].recv(MAX_BYTES), self._probe))
                 if probe_id and probe_id[1]:
-                    self.answers.setdefault(probe_id[0], REFUSED if _is_tcp_reset(frame, self._probe) else ANSWERED)
+                    self.probe_outcomes.setdefault(
+                        probe_id[0], REFUSED if _is_tcp_reset(frame, self._probe) else ANSWERED
+                    )
         replies = sum(is_reply for _, is_reply in filter(None, seen))
         return Hop(host, point, len(seen - {None}) - replies, replies)
 

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from struct import Struct
 
 from weave.addresses import IPAddress, ip_address, ip_network, mac_bytes
-from weave.features.diagnosis.facts import ArpReplies, TcAndXfrmState, VipNeighbours
+from weave.features.diagnosis.facts import ArpReplies, TcAndXfrmState, VipArpReplies
 from weave.features.diagnosis.gather.frames import receive_frames
 from weave.features.diagnosis.gather.kernel import device_mtus, neighbours_on, query_route
 from weave.features.diagnosis.gather.process import run_command
@@ -88,7 +88,7 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
     return replies_by_host
 
 
-def resolve_vip_and_owner(vip: IPAddress, owner: IPAddress | None, hosts: Collection[IPAddress]) -> VipNeighbours:
+def resolve_vip_and_owner(vip: IPAddress, owner: IPAddress | None, hosts: Collection[IPAddress]) -> VipArpReplies:
     """Resolve a VIP, its owner's underlay IP and the other `hosts` on the interface that has the route to the VIP.
 
     IPv4 addresses are resolved by ARP requests, and IPv6 addresses from the neighbour cache.
@@ -97,7 +97,7 @@ def resolve_vip_and_owner(vip: IPAddress, owner: IPAddress | None, hosts: Collec
         device = query_route(netlink, vip).device
         link = next((link for link in inspection.links(netlink) if link.name == device), None)
         if link is None:
-            return VipNeighbours(vip, device)
+            return VipArpReplies(vip, device)
         sources = [local.interface.ip for local in inspection.addresses(netlink) if local.ifindex == link.index]
         cached = {
             entry.address: entry
@@ -112,7 +112,7 @@ def resolve_vip_and_owner(vip: IPAddress, owner: IPAddress | None, hosts: Collec
         ipv4_targets = [address for address in targets if address.version == 4]
         macs.update(_send_arp(device, mac_bytes(link.mac), source, ipv4_targets).items())
     is_resolvable = bool(macs.get(owner)) or (owner in cached and any(macs.get(host) for host in hosts))
-    return VipNeighbours(vip, device, frozenset(macs.get(vip, ())), frozenset(macs.get(owner, ())), is_resolvable)
+    return VipArpReplies(vip, device, frozenset(macs.get(vip, ())), frozenset(macs.get(owner, ())), is_resolvable)
 
 
 def _send_arp(

@@ -21,7 +21,7 @@ from weave.api.findings import OK, ContainerRef, Finding
 from weave.api.legacy_text import HOP_LABELS, add_finding_code, parse_finding_text, parse_hop_label, parse_step_text
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
-from weave.features.diagnosis.facts import ComparedRouterSettings
+from weave.features.diagnosis.facts import HostSettingsToCompare
 from weave.features.diagnosis.results import CapturePoint, Hop, ProbeResult
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow
 from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, expect_list, expect_str
@@ -237,7 +237,7 @@ def _decode_probe_result(value: object, fields: object, code: str) -> ProbeResul
     )
 
 
-def encode_settings(settings: ComparedRouterSettings) -> Mapping[str, Plain]:
+def encode_settings(settings: HostSettingsToCompare) -> Mapping[str, Plain]:
     """Encode settings. "i": `[VXLAN port, DNS domain, MACs]`; "m": all NICs' MACs; "r": default routes' IP versions."""
     return {
         "i": [settings.vxlan_port, settings.dns_domain, list(settings.underlay_macs[:MAX_MACS])],
@@ -246,7 +246,7 @@ def encode_settings(settings: ComparedRouterSettings) -> Mapping[str, Plain]:
     }
 
 
-def decode_settings(body: Mapping[str, object]) -> ComparedRouterSettings | None:
+def decode_settings(body: Mapping[str, object]) -> HostSettingsToCompare | None:
     """Decode the settings of another host; None if its version does not send them."""
     if body.get("i") is None:
         return None
@@ -256,7 +256,7 @@ def decode_settings(body: Mapping[str, object]) -> ComparedRouterSettings | None
         default_routes = frozenset(
             expect_int(version, "an IP version") for version in expect_list(body["r"], "IP versions", max_len=2)
         )
-    return ComparedRouterSettings(
+    return HostSettingsToCompare(
         expect_int(port, "a port", high=MAX_PORT),
         expect_str(domain, "a domain"),
         _decode_macs(macs, MAX_MACS),

@@ -125,7 +125,7 @@ def _egress_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
 def _host_route_step(path: TracePath, host: HostNetnsFacts, route: RouteLookup) -> Finding:
     """Return the step for the interface through which the host routes packets to an external address."""
     address, device = path.dst.address, route.device
-    if device in host.dead_devices:
+    if device in host.devices_without_carrier:
         packets = "replies" if path.flow.is_return_path else "packets"
         return codes.HOST_ROUTE_DEAD.finding(packets=packets, address=address, device=device)
     if device in host.container_bridges and path.flow.is_return_path and route.gateway is None:

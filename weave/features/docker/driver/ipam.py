@@ -87,11 +87,11 @@ class DockerIpamDriver:
         self._previous_addresses = networks.previous_addresses
         self._daemon = daemon
         self._awaiting_join: dict[str, float] = {}
-        self._with_static_ip: frozenset[str] = frozenset()
+        self._containers_with_static_ip: frozenset[str] = frozenset()
         """The names of the containers that have a static IP."""
         self._starting_container_name = ""
         """The name of the container that the router itself is starting."""
-        self._new_pools: set[str] = set()
+        self._pools_being_created: set[str] = set()
         """The pools of networks that Docker is creating."""
         self.auxiliary_addresses: frozenset[IPAddress] = frozenset()
         """The gateway and auxiliary addresses of all networks, which are never allocated."""
@@ -116,25 +116,27 @@ class DockerIpamDriver:
             raise LocalError(f"--ip-range {part} is not part of the subnet {subnet}")
         pool = f"{subnet} {part}".strip()
         if chosen:
-            self._new_pools.add(pool)
+            self._pools_being_created.add(pool)
         return {"PoolID": pool, "Pool": chosen or ANY[version], "Data": {GATEWAY: ANY[version]}}
 
     async def release_pool(self, request: Request) -> Mapping[str, object]:
         """Release the pool of a network that was removed or could not be created."""
-        self._new_pools.discard(str(request.get("PoolID") or ""))
+        self._pools_being_created.discard(str(request.get("PoolID") or ""))
         return {}
 
     @property
     def is_creating_network(self) -> bool:
         """Return whether Docker is creating a network."""
-        return bool(self._new_pools)
+        return bool(self._pools_being_created)
 
     def mark_network_created(self, subnets: Collection[IPNetwork]) -> None:
         """Record that Docker has finished creating the network with these subnets.
 
         From now on, address requests in these subnets are for containers, not for gateways or auxiliary addresses.
         """
-        self._new_pools = {pool for pool in self._new_pools if _parse_pool_id(pool)[0] not in subnets}
+        self._pools_being_created = {
+            pool for pool in self._pools_being_created if _parse_pool_id(pool)[0] not in subnets
+        }
 
     # -- addresses ----------------------------------------------------------------------------------------------------
 
@@ -143,7 +145,7 @@ class DockerIpamDriver:
         pool = str(request.get("PoolID") or "")
         subnet, part = _parse_pool_id(pool)
         requested = str(request.get("Address") or "")
-        if requested and pool in self._new_pools:
+        if requested and pool in self._pools_being_created:
             return {
                 "Address": f"{self._reserve_auxiliary_address(parse_address(requested), subnet)}/{subnet.prefixlen}"
             }
@@ -182,7 +184,7 @@ class DockerIpamDriver:
         used = {*self._in_use(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
             name: address
-            for name, addresses in self._previous_addresses.reserved.items()
+            for name, addresses in self._previous_addresses.reserved_addresses.items()
             for address in reversed(addresses)
             if self._subnets.find_subnet(address) == subnet and address not in used
         }
@@ -191,9 +193,12 @@ class DockerIpamDriver:
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving():
                 raise LocalError(DEFERRED)
-            uses_host_prefix = is_common and any(len(addresses) > 1 for addresses in self._previous_addresses.reserved.values())
+            uses_host_prefix = is_common and any(
+                len(addresses) > 1 for addresses in self._previous_addresses.reserved_addresses.values()
+            )
             return StartingContainerIpConfig(
-                next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name), uses_host_prefix
+                next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name),
+                uses_host_prefix,
             )
         await self.sync_containers(containers)
         stopped = {container.name for container in containers if not container.is_running}
@@ -255,15 +260,15 @@ class DockerIpamDriver:
         prefixes = {self._subnets.find_subnet(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_interface(f"{address}/{prefixes[self._subnets.find_subnet(address)]}")
-            for address in self._previous_addresses.reserved.get(name, ())
-            if name not in self._with_static_ip
+            for address in self._previous_addresses.reserved_addresses.get(name, ())
+            if name not in self._containers_with_static_ip
             and self._subnets.find_subnet(address) in prefixes
             and address not in used
         ]
 
     async def store_addresses(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
-        known = self._previous_addresses.reserved.get(name, ())
+        known = self._previous_addresses.reserved_addresses.get(name, ())
         requested: list[IPAddress] = []
         for addresses in interfaces:
             for subnet in {self._subnets.find_subnet(address.ip) for address in addresses}:
@@ -295,9 +300,9 @@ class DockerIpamDriver:
     async def sync_containers(self, containers: Collection[ListedContainer]) -> None:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
-        for name in sorted(self._previous_addresses.reserved.keys() - names):
+        for name in sorted(self._previous_addresses.reserved_addresses.keys() - names):
             await self._previous_addresses.release_addresses(name)
-        self._with_static_ip = frozenset(container.name for container in containers if container.static_ips)
+        self._containers_with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(
             sorted(

@@ -325,7 +325,7 @@ class DockerDriver:
         endpoint = _read_string(request, "EndpointID")
         self._names.stop_intercepting(NETWORK + endpoint)
         self._sandboxes.remove_endpoint(endpoint)
-        self._containers.lost.forget(network=NETWORK + endpoint)
+        self._containers.deleted_interfaces.forget(network=NETWORK + endpoint)
         for attachment in self._containers.attachments():
             if attachment.network == NETWORK + endpoint:
                 await self._containers.detach(DetachSpec(attachment.container, attachment.interface))

@@ -126,7 +126,9 @@ class SandboxTracker:
         """Remove an endpoint from its sandbox, and drop every sandbox that has no endpoints left."""
         for sandbox in self._sandboxes_by_path.values():
             sandbox.attach_specs.pop(endpoint, None)
-        self._sandboxes_by_path = {path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs}
+        self._sandboxes_by_path = {
+            path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs
+        }
 
     async def complete_attachment(self, sandbox: Sandbox, endpoint: str) -> None:
         """Wait until Docker has moved an interface into its container, then register the container's names and IPs."""

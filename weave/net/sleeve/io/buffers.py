@@ -45,7 +45,7 @@ class SocketAddress:
 class GsoSender:
     """Sends the fragments of an encrypted frame batch, with as few system calls as possible."""
 
-    __slots__ = ("_address", "_control", "_message", "_iovecs_per_fragment")
+    __slots__ = ("_address", "_control", "_iovecs_per_fragment", "_message")
 
     def __init__(self, vectors: int) -> None:
         self._iovecs_per_fragment = vectors
@@ -160,7 +160,7 @@ class FragmentBuffer:
 class BatchSendBuffer(FragmentBuffer):
     """The buffer for one frame batch to send."""
 
-    __slots__ = ("_counters", "_written_header_values", "_first_words", "_receivers", "key", "length", "total")
+    __slots__ = ("_counters", "_first_words", "_receivers", "_written_header_values", "key", "length", "total")
 
     def __init__(self, size: int) -> None:
         super().__init__(size, limits.MAX_BATCH)

@@ -55,7 +55,7 @@ struct counters {
 /* A slot's statistics since the last collect_activity(); times are 0 without activity. */
 struct activity {
 	uint64_t sent, received;
-	double frames_at, received_at, unanswered_since;
+	double last_frame_at, received_at, unanswered_since;
 	uint32_t undelivered, unsent;
 	int32_t undelivered_error, unsent_error;
 };
@@ -170,7 +170,7 @@ static struct activity *mark_active(struct path *path, struct peer_slot *slot, d
 	if (!path->active)
 		path->active_since = now;
 	path->active |= bit((uint32_t)(slot - path->slots));
-	slot->activity.frames_at = now;
+	slot->activity.last_frame_at = now;
 	return &slot->activity;
 }
 

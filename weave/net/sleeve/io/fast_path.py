@@ -76,7 +76,7 @@ class _PeerTrafficCounters(ctypes.Structure):
     _fields_ = [
         ("sent", ctypes.c_uint64),
         ("received", ctypes.c_uint64),
-        ("frames_at", ctypes.c_double),
+        ("last_frame_at", ctypes.c_double),
         ("received_at", ctypes.c_double),
         ("unanswered_since", ctypes.c_double),
         ("undelivered", ctypes.c_uint32),
@@ -260,7 +260,7 @@ class FastPath:
             (DatagramType.DATA,)
         ):
             return False  # another datagram type, or a reserved byte is set
-        next_hop = self._core.relaying.route(relay_header, source, count=0)
+        next_hop = self._core.relay_router.route(relay_header, source, count=0)
         destination = None if next_hop is None else self._sockets.destination(next_hop)
         if next_hop is None or destination is None:
             return False
@@ -279,7 +279,7 @@ class FastPath:
         if self._routes and (
             now >= self._routes_until
             or any(
-                self._core.relaying.route(relay_header, source, count=0) != next_hop
+                self._core.relay_router.route(relay_header, source, count=0) != next_hop
                 for (relay_header, source), next_hop in self._routes.items()
             )
         ):
@@ -328,7 +328,7 @@ class FastPath:
     def _evict_stale_peer_slots(self) -> None:
         """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
         receive_states = self._core.receive_states
-        incomplete = self._core.incomplete
+        incomplete = self._core.incomplete_sessions
         held = 0
         for peer, peer_slot in list(self._peer_slots.items()):
             number = peer_slot.receive_state.session.local
@@ -340,7 +340,7 @@ class FastPath:
             ):
                 self._close_peer_slot(peer)
             elif number in incomplete and (
-                peer_slot.receive_state.recovery.gaps or peer_slot.receive_state.reorder_buffer.waiting
+                peer_slot.receive_state.recovery.gaps or peer_slot.receive_state.reorder_buffer.waiting_batches
             ):
                 held |= 1 << peer_slot.pointer
         if held != self._blocked_slots:
@@ -355,7 +355,7 @@ class FastPath:
         self._library.collect_activity(self._native_state, peer_slot.pointer, ctypes.byref(activity))
         peer.sent += activity.sent
         peer.received += activity.received
-        peer.frames_at = max(peer.frames_at, activity.frames_at)
+        peer.last_frame_at = max(peer.last_frame_at, activity.last_frame_at)
         if activity.received_at:
             peer.received_at = activity.received_at
             peer.unanswered_since = activity.unanswered_since or None

@@ -44,11 +44,8 @@ class ReceiveBuffers(FragmentBuffer):
     """Receive buffers with room for all fragments of one maximum-size frame batch."""
 
     __slots__ = (
-        "_mmsghdr_words",
-        "_mmsghdr_pointer",
         "_control_lengths",
         "_control_messages",
-        "_used_header_count",
         "_gro_message",
         "_gro_pointer",
         "_gro_words",
@@ -56,11 +53,14 @@ class ReceiveBuffers(FragmentBuffer):
         "_iovecs",
         "_iovecs_pointer",
         "_lengths",
+        "_mmsghdr_pointer",
+        "_mmsghdr_words",
         "_name_bytes",
         "_names",
         "_overflow",
         "_overflow_pointer",
         "_sender",
+        "_used_header_count",
         "max_datagrams",
         "max_payload",
     )

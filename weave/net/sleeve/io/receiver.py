@@ -67,14 +67,14 @@ class Receiver:
         self._plaintext = memoryview(bytearray(limits.MAX_BATCH))
         self._uses_gro = False
         """Whether the kernel currently coalesces datagrams (UDP GRO)."""
-        self._singles = 0
-        self._misses = self._missed = 0
+        self._single_datagram_count = 0
+        self._size_mismatch_count = self._last_mismatched_size = 0
 
     def process_queued(self, now: float) -> None:
         """Receive queued datagrams, up to the burst limit."""
-        if self._misses >= limits.LAYOUT_MISSES and not self._buffered_fragments:
-            self._buffers.set_datagram_size(self._missed)
-            self._misses = 0
+        if self._size_mismatch_count >= limits.LAYOUT_MISSES and not self._buffered_fragments:
+            self._buffers.set_datagram_size(self._last_mismatched_size)
+            self._size_mismatch_count = 0
         for _ in range(limits.BURST):
             if not (self._receive_gro(now) if self._uses_gro else self._receive_many(now)):
                 return
@@ -95,7 +95,7 @@ class Receiver:
         for index in range(held):
             piece = bytes(buffers.payload[index * buffers.room : (index + 1) * buffers.room])
             receive_state.reassembly.add(counter, total, index, piece, now)
-        self._core.incomplete[receiver] = receive_state
+        self._core.incomplete_sessions[receiver] = receive_state
 
     # -- common case --------------------------------------------------------------------------------------------
 
@@ -171,10 +171,10 @@ class Receiver:
             self.counters["datagrams too short"] += 1
             return True
         count = -(-length // size)
-        self._singles = 0 if count > 1 else self._singles + 1
-        if self._singles >= limits.SINGLES:
+        self._single_datagram_count = 0 if count > 1 else self._single_datagram_count + 1
+        if self._single_datagram_count >= limits.SINGLES:
             self._uses_gro = False
-            self._singles = 0
+            self._single_datagram_count = 0
         fits = size == buffers.size or (count == 1 and length < buffers.size)
         last = length - (count - 1) * size
         if fits and (
@@ -194,7 +194,7 @@ class Receiver:
         if not relay_forwarder.forward_or_decrypt(first, count, last_bytes, sender_index, now):
             return False
         if count > 1:
-            self._misses = 0
+            self._size_mismatch_count = 0
         self.partial_deadline = (
             min(self.partial_deadline, relay_forwarder.partial_deadline)
             if self._buffered_fragments
@@ -239,7 +239,7 @@ class Receiver:
         if not self._decrypt_and_deliver(self._receive_states.get(receiver), counter, ciphertext, header, address, now):
             return False
         self._buffered_fragments = 0
-        self._misses = 0
+        self._size_mismatch_count = 0
         self.partial_deadline = self._relay_forwarder.partial_deadline
         return True
 
@@ -274,8 +274,8 @@ class Receiver:
         seen.mark_seen(counter)
         receive_state.peer.received += length
         self._core.on_batch_authenticated(receive_state, counter, before, address, now)
-        if receive_state.recovery.gaps or receive_state.reorder_buffer.waiting:
-            receive_state.reorder_buffer.add(counter, bytes(plain), now, receive_state.peer.probes.rtt_s or 0.0)
+        if receive_state.recovery.gaps or receive_state.reorder_buffer.waiting_batches:
+            receive_state.reorder_buffer.add(counter, bytes(plain), now, receive_state.peer.probe_stats.rtt_s or 0.0)
             self.deliver_reordered(receive_state, now)
         else:
             self.deliver(plain)
@@ -292,7 +292,7 @@ class Receiver:
     def deliver_reordered(self, receive_state: ReceiveState, now: float) -> None:
         """Deliver the frame batches that are now in order from the reorder buffer."""
         for batch in receive_state.reorder_buffer.pop_deliverable_batches(
-            receive_state.recovery.oldest_missing_above(receive_state.reorder_buffer.skipped_through), now
+            receive_state.recovery.oldest_missing_above(receive_state.reorder_buffer.last_skipped_counter), now
         ):
             self.deliver(memoryview(batch))
 
@@ -355,8 +355,8 @@ class Receiver:
             if kind == _RELAYED and len(datagram) > RELAY_BYTES + HEADER_BYTES:
                 kind, total, index = datagram[RELAY_BYTES : RELAY_BYTES + 3]
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
-                self._misses = self._misses + 1
-                self._missed = len(datagram)
+                self._size_mismatch_count = self._size_mismatch_count + 1
+                self._last_mismatched_size = len(datagram)
             self._dispatch(datagram, address, now)
 
     def _dispatch(self, datagram: bytes, address: Address, now: float) -> None:
@@ -368,7 +368,7 @@ class Receiver:
             self._handle_relayed(datagram, address, now)
 
     def _handle_relayed(self, datagram: bytes, address: Address, now: float) -> None:
-        taken = self._core.relaying.handle_relayed(datagram, address)
+        taken = self._core.relay_router.handle_relayed(datagram, address)
         if taken is not None and datagram[RELAY_BYTES] == _FRAGMENT:
             self.relayed_at = now
         if isinstance(taken, SendDatagram):
@@ -396,7 +396,7 @@ class Receiver:
     ) -> bytes | None:
         if total == 1 and index == 0:
             return fragment
-        self._core.incomplete[receive_state.session.local] = receive_state
+        self._core.incomplete_sessions[receive_state.session.local] = receive_state
         return receive_state.reassembly.add(counter, total, index, fragment, now)
 
     def _record_auth_failure(self, receive_state: ReceiveState | None, counter: int, now: float) -> None:

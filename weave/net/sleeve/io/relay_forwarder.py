@@ -69,7 +69,7 @@ class RelayForwarder:
         self._decrypt_batch = decrypt_batch
         self._handle_fragment = fragment
         self._partial_batch: _PartialRelayedBatch | None = None
-        self._laid_out = 0
+        self._prepared_payload_size = 0
         self._full_payloads: list[memoryview] = []
         """The payload of a full fragment in each buffer slot, for the prepared datagram size."""
 
@@ -102,7 +102,7 @@ class RelayForwarder:
         relay_header = self._common_header(first, count)
         if relay_header is None:
             return False
-        where = self._core.relaying.route(
+        where = self._core.relay_router.route(
             relay_header, self._sockets.decode_address(buffers.source_sockaddr(sender_index)), count
         )
         if where is None:
@@ -197,7 +197,9 @@ class RelayForwarder:
             self.flush_partial_batches(now)
         ciphertext = b"".join(pieces)
         if received_count < total:
-            self._partial_batch = _PartialRelayedBatch(receiver, counter, total, received_count, size, address, ciphertext)
+            self._partial_batch = _PartialRelayedBatch(
+                receiver, counter, total, received_count, size, address, ciphertext
+            )
             self.partial_deadline = now + limits.NACK_TAIL_S
             return True
         header = batch_header(receiver, counter, total)
@@ -217,8 +219,8 @@ class RelayForwarder:
         payload = self._buffers.payload
         room = self._buffers.room
         max_payload = self._buffers.max_payload
-        if self._laid_out != room:
-            self._laid_out = room
+        if self._prepared_payload_size != room:
+            self._prepared_payload_size = room
             self._full_payloads = [
                 payload[slot + RELAY_BYTES : slot + room] for slot in range(0, max_payload * room, room)
             ]

@@ -57,7 +57,7 @@ class Sender:
         self._tap = tap
         self._plaintext = memoryview(bytearray(_MAX_PLAIN_BYTES + _MAX_FRAME_BYTES + RECORD_HEAD))
         self._first_frame_buffer = self._plaintext[RECORD_HEAD:]
-        self._is_quiet = True
+        self._is_tap_quiet = True
         """Whether at most one frame was waiting at the last read."""
         self._send_buffers: list[BatchSendBuffer] = []
         self._next_index = 0
@@ -84,7 +84,7 @@ class Sender:
         frames = 0
         room = self._first_frame_buffer
         # While frames arrive singly, send the first one without checking for another.
-        enough = 0 if self._is_quiet else limits.AGGREGATE
+        enough = 0 if self._is_tap_quiet else limits.AGGREGATE
         room[: len(first)] = first
         while batches < limits.BURST:
             try:
@@ -120,7 +120,7 @@ class Sender:
             filled = 0
             room = self._first_frame_buffer
             enough = limits.AGGREGATE
-        self._is_quiet = frames < 2
+        self._is_tap_quiet = frames < 2
         if filled:
             self._dispatch(target, plain[:filled], now)
 
@@ -170,7 +170,7 @@ class Sender:
         relay = relay_name_of(address)
         relay_header = b""
         if relay is not None:
-            through = self._core.relaying.route_via(relay, peer)
+            through = self._core.relay_router.route_via(relay, peer)
             if through is None:
                 return relay_header, None
             relay_header, address = through
@@ -189,7 +189,7 @@ class Sender:
         receive_state = peer.current
         address = peer.address
         if receive_state is None or address is None:
-            if not self._core.idle.enqueue(peer, plaintext, now):
+            if not self._core.idle_links.enqueue(peer, plaintext, now):
                 self.counters["frames for peers without a session"] += 1
             return
         relay_header = b""

@@ -83,7 +83,8 @@ class HandshakeLimiter:
     def _has_valid_cookie(self, signed: bytes, second_tag: bytes, address: Address, now: float) -> bool:
         self._rotate_secret(now)
         return any(
-            compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag) for secret in self._cookie_secrets
+            compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag)
+            for secret in self._cookie_secrets
         ) and self._verified_bucket.take(now)
 
     def _rotate_secret(self, now: float) -> None:

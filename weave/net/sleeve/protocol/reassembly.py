@@ -27,24 +27,26 @@ class BatchReassembler:
     """Reassembles a session's frame batches. A full buffer drops the batch with the lowest sequence number."""
 
     def __init__(self, replay_window: ReplayWindow) -> None:
-        self.partial: dict[int, PartialBatch] = {}
-        self.dropped = 0
+        self.partial_batches: dict[int, PartialBatch] = {}
+        self.dropped_count = 0
         """Fragments and frame batches that were discarded."""
-        self.announced_count = 0
+        self.announced_batch_count = 0
         """The number of frame batches that the peer reports having sent; lower counters are valid."""
         self._replay_window = replay_window
         self._queued_bytes = 0
 
     def add(self, counter: int, total: int, index: int, fragment: bytes, now: float) -> bytes | None:
         """Add a fragment; return the encrypted frame batch once it is complete."""
-        batch = self.partial.get(counter)
+        batch = self.partial_batches.get(counter)
         if batch is None:
             if not self._is_acceptable(counter, total):
-                self.dropped += 1
+                self.dropped_count += 1
                 return None
-            batch = self.partial[counter] = PartialBatch(total, now, [None] * total, missing_mask=(1 << total) - 1)
+            batch = self.partial_batches[counter] = PartialBatch(
+                total, now, [None] * total, missing_mask=(1 << total) - 1
+            )
         if total != batch.fragment_count or index >= total or not batch.missing_mask >> index & 1:
-            self.dropped += 1
+            self.dropped_count += 1
             return None
         batch.fragments[index] = fragment
         batch.missing_mask ^= 1 << index
@@ -52,7 +54,7 @@ class BatchReassembler:
         self._queued_bytes += len(fragment)
         if batch.length > limits.MAX_BATCH:
             self.drop(counter)
-            self.dropped += 1
+            self.dropped_count += 1
             return None
         if not batch.missing_mask:
             self.drop(counter)
@@ -62,18 +64,18 @@ class BatchReassembler:
 
     def drop(self, counter: int) -> None:
         """Drop an incomplete frame batch."""
-        batch = self.partial.pop(counter, None)
+        batch = self.partial_batches.pop(counter, None)
         if batch is not None:
             self._queued_bytes -= batch.length
 
     def _is_acceptable(self, counter: int, total: int) -> bool:
         return (
             0 < total <= limits.MAX_FRAGMENTS
-            and counter <= max(self._replay_window.highest_counter, self.announced_count) + limits.MAX_AHEAD
+            and counter <= max(self._replay_window.highest_counter, self.announced_batch_count) + limits.MAX_AHEAD
             and self._replay_window.is_new(counter)
         )
 
     def _evict_oldest(self) -> None:
-        while len(self.partial) > limits.MAX_PARTIAL or self._queued_bytes > limits.MAX_PARTIAL_BYTES:
-            self.dropped += 1
-            self.drop(min(self.partial))
+        while len(self.partial_batches) > limits.MAX_PARTIAL or self._queued_bytes > limits.MAX_PARTIAL_BYTES:
+            self.dropped_count += 1
+            self.drop(min(self.partial_batches))

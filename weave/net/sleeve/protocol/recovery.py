@@ -26,9 +26,9 @@ class LossRecovery:
     """Track the missing frame batches of one session."""
 
     def __init__(self, replay_window: ReplayWindow, reassembly: BatchReassembler) -> None:
-        self.requests = 0
+        self.requested_batch_count = 0
         """Number of frame batches requested."""
-        self.lost = 0
+        self.lost_batch_count = 0
         """The number of frame batches that were not recovered."""
         self._replay_window = replay_window
         self._reassembly = reassembly
@@ -38,7 +38,7 @@ class LossRecovery:
     @property
     def is_idle(self) -> bool:
         """Return whether no frame batch is waiting for retransmission."""
-        return not self.gaps and not self._reassembly.partial
+        return not self.gaps and not self._reassembly.partial_batches
 
     def oldest_missing_above(self, counter: int) -> int | None:
         """Return the lowest missing sequence number above `counter`, or None."""
@@ -54,7 +54,7 @@ class LossRecovery:
         if counter <= previous_highest + 1:
             return
         first = max(previous_highest + 1, counter - limits.MAX_MISSING)
-        self.lost += first - (previous_highest + 1)
+        self.lost_batch_count += first - (previous_highest + 1)
         due = now + limits.NACK_DELAY_S
         for missing in range(first, counter):
             self.gaps[missing] = SequenceGap(now, due)
@@ -68,7 +68,7 @@ class LossRecovery:
 
     def due_nacks(self, now: float, rtt_s: float) -> list[MissingBatch]:
         """Return the missing frame batches to request now, at most as many as fit into one NACK message."""
-        for counter, batch in self._reassembly.partial.items():
+        for counter, batch in self._reassembly.partial_batches.items():
             if counter not in self.gaps and now >= batch.started_at + limits.NACK_TAIL_S:
                 self.gaps[counter] = SequenceGap(now, now)
         requested: list[MissingBatch] = []
@@ -79,7 +79,7 @@ class LossRecovery:
             if gap.nack_count >= limits.NACKS or now - gap.noticed_at > limits.NACK_TIMEOUT_S:
                 self._abandon_batch(counter)
                 continue
-            partial = self._reassembly.partial.get(counter)
+            partial = self._reassembly.partial_batches.get(counter)
             request = MissingBatch(counter, 0 if partial is None else partial.missing_mask)
             room -= nack_entry_size(request)
             if room < 0:
@@ -87,13 +87,13 @@ class LossRecovery:
             gap.nack_count += 1
             gap.next_nack_at = now + 1.5 * rtt_s + gap.nack_count * limits.NACK_TAIL_S
             requested.append(request)
-        self.requests += len(requested)
+        self.requested_batch_count += len(requested)
         return requested
 
     def deadline(self) -> float:
         """Return the time at which the next retransmission request is due."""
         due = min((gap.next_nack_at for gap in self.gaps.values()), default=float("inf"))
-        for counter, batch in self._reassembly.partial.items():
+        for counter, batch in self._reassembly.partial_batches.items():
             if counter not in self.gaps:
                 due = min(due, batch.started_at + limits.NACK_TAIL_S)
         return due
@@ -101,4 +101,4 @@ class LossRecovery:
     def _abandon_batch(self, counter: int) -> None:
         del self.gaps[counter]
         self._reassembly.drop(counter)
-        self.lost += 1
+        self.lost_batch_count += 1

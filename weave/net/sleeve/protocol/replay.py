@@ -1,7 +1,7 @@
 """The anti-replay window: like RFC 6479, but with a single large integer as the bitmap. No I/O.
 
-Bit i of `_seen_bitmap` stands for the counter `_highest_marked_counter - i`. Check a counter before decrypting its datagram. Mark the
-counter only after authentication, so that an attacker cannot move the window.
+Bit i of `_seen_bitmap` stands for the counter `_highest_marked_counter - i`. Check a counter before decrypting its
+datagram. Mark the counter only after authentication, so that an attacker cannot move the window.
 """
 
 import ctypes
@@ -24,7 +24,7 @@ class BatchCounters(ctypes.Structure):
 class ReplayWindow:
     """The anti-replay window for one direction of one session."""
 
-    __slots__ = ("_seen_bitmap", "_counters", "_highest_marked_counter")
+    __slots__ = ("_counters", "_highest_marked_counter", "_seen_bitmap")
 
     def __init__(self, counters: BatchCounters | None = None) -> None:
         self._counters = BatchCounters(0, -1) if counters is None else counters

@@ -24,7 +24,7 @@ class SleeveSession:
     """The keys and counters that two peers share after a handshake."""
 
     __slots__ = (
-        "_control_sent",
+        "_control_message_count",
         "control_replay_window",
         "counters",
         "created_at",
@@ -62,7 +62,7 @@ class SleeveSession:
         self.counters = BatchCounters(0, -1)
         self.replay_window = ReplayWindow(self.counters)
         self.control_replay_window = ReplayWindow()
-        self._control_sent = 0
+        self._control_message_count = 0
 
     @property
     def batches_sent(self) -> int:
@@ -97,8 +97,8 @@ class SleeveSession:
     def encrypt_control(self, body: bytes, size: int = 0) -> bytes:
         """Return a control datagram, padded with zeros to `size` bytes."""
         body = body.ljust(size - HEADER_BYTES - TAG_BYTES, b"\0")
-        counter = self._control_sent
-        self._control_sent += 1
+        counter = self._control_message_count
+        self._control_message_count += 1
         header = HEADER.pack(DatagramType.CONTROL, 1, 0, self.remote, counter)
         return header + self.encryptor.encrypt(NONCE.pack(_CONTROL, counter), body, header)
 

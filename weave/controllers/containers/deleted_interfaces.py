@@ -24,9 +24,13 @@ class DeletedInterfaceTracker:
     def add(self, attachment: ContainerAttachment) -> None:
         """Record that the interface of an attachment no longer exists."""
         rows = [
-            (attachment, identity) for attachment, identity in self._netns_by_lost_attachment.items() if _netns_exists(attachment, identity)
+            (attachment, identity)
+            for attachment, identity in self._netns_by_lost_attachment.items()
+            if _netns_exists(attachment, identity)
         ]
-        self._netns_by_lost_attachment = dict([*rows, (attachment, read_netns_identity(str(attachment.netns)))][-MAX_LOST:])
+        self._netns_by_lost_attachment = dict(
+            [*rows, (attachment, read_netns_identity(str(attachment.netns)))][-MAX_LOST:]
+        )
 
     def forget(self, *, container: str = "", network: str = "") -> None:
         """Stop reporting the missing interfaces of a container or network, after a request to detach them."""

@@ -9,7 +9,7 @@ import pytest
 
 from weave.api.control import ContainerAttachment
 from weave.api.findings import ContainerRef
-from weave.controllers.containers.lost import DeletedInterfaceTracker
+from weave.controllers.containers.deleted_interfaces import DeletedInterfaceTracker
 
 APP = ContainerAttachment(
     "c0ffee",
