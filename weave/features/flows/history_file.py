@@ -37,7 +37,7 @@ class HistoryFile:
         self._merged_at = float("-inf")
         self._error = ""
         self._saved_entries: list[HistoryEntry] | None = None
-        """The contents of the file, if this process wrote it."""
+        """The contents of the file, or None if the file could not be read."""
 
     @property
     def save_interval_s(self) -> float:
@@ -49,8 +49,10 @@ class HistoryFile:
         try:
             with self._path.open(encoding="utf-8") as lines:
                 self._history = FlowHistory(decode_history(lines))
+            self._saved_entries = list(self._history.flows.values())
         except FileNotFoundError:
             log.debug("there is no saved flow history")
+            self._saved_entries = []
         except (OSError, ValueError, RecursionError) as exc:
             log.warning("cannot read the flow history; starting with an empty history", extra=fields(reason=exc))
 

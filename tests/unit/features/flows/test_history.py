@@ -96,12 +96,22 @@ def test_history_survives_a_reboot(tmp_path: Path) -> None:
     [found] = after.flow_reports(7 * DAY_S, [])
     assert (found["From"]["Address"], found["To"]["Address"], found["Port"]) == ("198.51.100.7", "10.32.0.2", 80)
     assert after.flow_reports(7 * DAY_S, [found]) == []
+    (tmp_path / "flows").unlink()
+    after.save()
+    assert list(tmp_path.iterdir()) == [], "a restart does not rewrite an unchanged history"
 
 
 def test_a_host_without_new_connections_writes_nothing(tmp_path: Path) -> None:
     memory = HistoryFile(tmp_path / "flows", "h1")
     memory.save()
     (tmp_path / "flows").unlink()
+    memory.save()
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_host_without_connections_creates_no_file(tmp_path: Path) -> None:
+    memory = HistoryFile(tmp_path / "flows", "h1")
+    memory.load()
     memory.save()
     assert list(tmp_path.iterdir()) == []
 
