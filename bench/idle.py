@@ -37,8 +37,9 @@ IN_SUITE = None
 LAB = "benchidle"
 HOST = "h1"
 VIP = str(UNDERLAY.network_address + 201)
-SETTLE_S = 65.0
-"""A router creates its flow history file 60 s after its start."""
+SETTLE_S = 110.0
+"""The agent first reads its membership file up to 102 s after its start. With `relatime`, that read updates the file's
+access time, which the kernel can count as one written page."""
 ATTACHES = 10
 HOUR_S = 3600
 
