@@ -18,6 +18,7 @@ FILES = sorted(path for package in ("weave", "store") for path in (ROOT / packag
 UNUSED = (
     "dnslib",
     "pyroute2",
+    "weave.api.client",
     "weave.features.bgp.controller",
     "weave.features.bgp.session",
     "weave.features.clusters.controller",
@@ -25,9 +26,11 @@ UNUSED = (
     "weave.features.diagnosis.service",
     "weave.features.docker.controller",
     "weave.features.revocation.controller",
+    "weave.net.crypt.effects",
+    "weave.net.crypt.key_messages",
     "weave.net.crypt.service",
 )
-"""Modules that a router imports only for a password, Docker, BGP, joined clusters or `weave check`."""
+"""Modules that a router imports only for a password, Docker, BGP, joined clusters, `weave flows` or `weave check`."""
 UNUSED_BY_DAEMONS = (*UNUSED_MODULES, "asyncio", "click", "prometheus_client", "rich", "urllib.request", "yaml")
 HAS_BUILT_IN_HASHES = bool(find_spec("_sha2") or find_spec("_sha256"))
 

@@ -6,6 +6,7 @@ not use a faster mode, or why a connection is being retried. This module only co
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from weave.addresses import join_host_port
 from weave.api.check import finding_to_json
@@ -40,7 +41,10 @@ from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.service import MeshService
 from weave.mesh.views import ConnectionView
 from weave.names import PeerName
-from weave.net import Datapath, PeerStatus, SegmentMtu, TunnelQuality
+from weave.net import Datapath, PeerStatus, SegmentMtu
+
+if TYPE_CHECKING:
+    from weave.net import TunnelQuality
 
 REFUSAL_SHOWN_S = 120.0
 """How long a refused inbound connection is shown in `weave status connections`."""
@@ -208,7 +212,7 @@ def _peer_rows(mesh: MeshService) -> list[PeerReport]:
 def link_reports(
     links: Iterable[LinkDecision],
     statuses: Mapping[str, PeerStatus],
-    tunnels: Mapping[PeerName, TunnelQuality],
+    tunnels: Mapping[PeerName, "TunnelQuality"],
     mtu: int,
     segment_mtu: SegmentMtu,
     starting: Collection[PeerName] = (),
@@ -236,7 +240,7 @@ def link_reports(
 def _link_row(
     link: LinkDecision,
     status: PeerStatus | None,
-    tunnel: TunnelQuality | None,
+    tunnel: "TunnelQuality | None",
     nicknames: Mapping[str, str],
     mtu: int,
     *,
@@ -284,7 +288,7 @@ def _relay_reason(status: PeerStatus, relay: str) -> str:
     return f"directly {status.direct.describe()}{through}"
 
 
-def _link_quality_report(status: PeerStatus | TunnelQuality) -> LinkQualityReport:
+def _link_quality_report(status: "PeerStatus | TunnelQuality") -> LinkQualityReport:
     return {
         "RTTms": None if status.rtt_s is None else round(status.rtt_s * 1000, 3),
         "LossPercent": round(status.loss * 100, 2),

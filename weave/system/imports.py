@@ -9,8 +9,8 @@ import sys
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec
 
-UNUSED_MODULES = ("bz2", "lzma", "calendar", "html", "http.client")
-"""`shutil`, `email` and Starlette import these modules, which take up to 1.5 MiB."""
+UNUSED_MODULES = ("bz2", "lzma", "calendar", "html", "http.client", "http.cookies")
+"""`shutil`, `email` and Starlette import these modules, which take up to 1.6 MiB."""
 
 
 def defer_import(name: str, **attributes: object) -> None:

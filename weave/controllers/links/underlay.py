@@ -9,13 +9,16 @@ faster mode is used.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from weave.addresses import IPAddress, IPNetwork, parse_host_ip
 from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED, LinkCode
 from weave.mesh.views import ConnectionView
 from weave.names import PeerName
-from weave.net import SecureLink
 from weave.net.crypt.probing import LARGE_DROPPED, NEVER_ANSWERED, NO_LONGER_ANSWERED
+
+if TYPE_CHECKING:
+    from weave.net import SecureLink
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +154,7 @@ def _is_translated_address(observed: IPAddress | None, local_addresses: Sequence
     return observed is not None and bool(local_addresses) and observed not in local_addresses
 
 
-def upgrade_to_tunnel(decision: LinkDecision, secure: SecureLink) -> LinkDecision:
+def upgrade_to_tunnel(decision: LinkDecision, secure: "SecureLink") -> LinkDecision:
     """Switch a link to its encrypted kernel tunnel, if available; add the tunnel status to the link's explanation."""
     reason = "; ".join(filter(None, (decision.reason, secure.describe())))
     if secure.mode is None:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 import trio
 
 from weave.addresses import parse_address
-from weave.api.client import Client, NotRunning, Refused
 from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, HttpRequestCountReport
 from weave.api.report import EndpointReport
 from weave.clock import sleep_aligned_to_second
@@ -75,6 +74,8 @@ async def fetch_policy_verdicts(
 
     The result is empty if weave-npc is not running.
     """
+    from weave.api.client import Client, NotRunning, Refused  # imported late: only a flow report needs it
+
     request = partial(
         Client(socket).request_json, "GET", "policy", "denials", query={"since": str(since_s)}, timeout_s=TIMEOUT_S
     )

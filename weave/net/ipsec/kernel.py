@@ -4,12 +4,12 @@ import errno
 import logging
 import socket
 from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING
 
 import trio
 
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
-from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.plan import (
     AssociationId,
@@ -23,6 +23,9 @@ from weave.netlink import listener, xfrm
 from weave.netlink.codec import Message, split_datagram
 from weave.netlink.connection import RECEIVE_BYTES, Netlink, NetlinkFailure
 from weave.netlink.xfrm import AssociationState, PolicySelector, PolicyState, SaAcquire, SaExpired, SecurityAssociation
+
+if TYPE_CHECKING:
+    from weave.net.crypt.key_messages import UnderlayAddressPair
 
 log = logging.getLogger("weave.net")
 
@@ -50,7 +53,7 @@ class Ipsec:
         self._remove(xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}")
 
     def reconcile(
-        self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection[UnderlayAddressPair]
+        self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection["UnderlayAddressPair"]
     ) -> XfrmPolicyChange:
         """Reconcile the XFRM policies with `desired`; return the changes.
 
@@ -65,7 +68,7 @@ class Ipsec:
         return change
 
     def remove_orphans(
-        self, known: Collection[AssociationId], preserved_pairs: Collection[UnderlayAddressPair]
+        self, known: Collection[AssociationId], preserved_pairs: Collection["UnderlayAddressPair"]
     ) -> set[AssociationId]:
         """Remove weave's unused IPsec SAs; return the SAs in `known` that are missing from the kernel.
 

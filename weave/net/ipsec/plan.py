@@ -10,10 +10,13 @@ kernel's unused SAs, and the SAs that the kernel lacks.
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from weave.addresses import IPAddress
-from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.netlink.xfrm import REQID, AssociationState, PolicySelector, PolicyState
+
+if TYPE_CHECKING:
+    from weave.net.crypt.key_messages import UnderlayAddressPair
 
 AssociationId = tuple[IPAddress, int]
 """Destination and SPI, which identify an association in the kernel."""
@@ -32,7 +35,7 @@ class XfrmPolicyChange:
 
 
 def desired_policies(
-    esp_in_use: Mapping[UnderlayAddressPair, int], ports: Collection[int]
+    esp_in_use: Mapping["UnderlayAddressPair", int], ports: Collection[int]
 ) -> dict[PolicySelector, int]:
     """Return an outbound and an inbound XFRM policy for each (local IP, peer IP) pair and each UDP port.
 
@@ -49,7 +52,7 @@ def desired_policies(
 def plan_policies(
     desired: Mapping[PolicySelector, int],
     actual: Iterable[PolicyState],
-    preserved_pairs: Collection[UnderlayAddressPair] = (),
+    preserved_pairs: Collection["UnderlayAddressPair"] = (),
 ) -> XfrmPolicyChange:
     """Return the XFRM policies to set and to remove. Policies of the IP pairs in `preserved_pairs` are not removed."""
     has = {state.selector: state.spi for state in actual if state.reqid == REQID}
@@ -67,7 +70,7 @@ def plan_policies(
 def orphaned_associations(
     actual: Iterable[AssociationState],
     known: Collection[AssociationId],
-    preserved_pairs: Collection[UnderlayAddressPair],
+    preserved_pairs: Collection["UnderlayAddressPair"],
 ) -> list[AssociationId]:
     """Return weave's unused SAs, except the SAs of the address pairs in `preserved_pairs`."""
     spared = {(pair.own, pair.other) for pair in preserved_pairs} | {(pair.other, pair.own) for pair in preserved_pairs}
