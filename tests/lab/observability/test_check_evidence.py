@@ -134,6 +134,22 @@ def test_names_are_resolved_with_the_options_of_the_container(network: Network) 
         conf.write_text(original)
 
 
+def test_the_firewall_that_drops_dns_queries_is_named(network: Network) -> None:
+    with network.changed("web", rule("output", "udp dport 53 drop"), NO_TABLE):
+        assert network.problems("web", "db", "tcp/80") == [("dns-blocked-in-container", "broken")]
+        assert network.problems() == [("dns-blocked-in-container", "doubt")]
+    with network.changed("h1", rule("input", "udp dport 53 drop"), NO_TABLE):
+        assert ("dns-server-down", "broken") in network.problems()
+
+
+def test_a_destination_whose_only_server_listens_on_loopback_is_not_ok(network: Network) -> None:
+    assert network.problems("web", "spare") == []
+    server = (sys.executable, "-m", "http.server", "5432", "--bind=127.0.0.1")
+    with run_in_background(network.net.lab, "spare", *server):
+        problems = network.net.until(lambda: network.problems("web", "spare"), bool, "the check is ok")
+    assert problems == [("listeners-on-other-addresses", "doubt")]
+
+
 def test_a_server_that_filters_large_pings_is_not_broken(network: Network) -> None:
     """The next test leaves a smaller path MTU in the client's route cache, so this test comes first."""
     with network.changed("h2", rule("input", f"ip daddr {SERVER} ip protocol icmp ip length > 500 drop"), NO_TABLE):
@@ -176,7 +192,20 @@ def test_a_missing_arp_reply_is_a_fault_only_if_the_probing_host_can_resolve_the
 def test_a_backend_needs_a_return_route_to_an_external_client(shop: Network) -> None:
     with shop.changed("db", f"ip route add blackhole {CLIENT}", f"ip route del {CLIENT}"):
         assert ("route-rejects", "broken") in shop.problems(CLIENT, "shop")
-    assert shop.problems(CLIENT, "shop") == []
+    assert shop.problems(CLIENT, "shop") == [("client-path-not-tested", "doubt")]
+
+
+def test_a_return_route_via_another_interface_is_a_warning(shop: Network) -> None:
+    vpn = f"ip link add tun0 up type veth peer name tun1; ip link set tun1 up; ip route add {CLIENT} dev tun0"
+    with shop.changed("h1", vpn, "ip link del tun0"):
+        assert "via tun0, but the VIP is on" in shop.check(CLIENT, "shop")["Findings"][0]["Text"]
+
+
+def test_replies_that_the_lan_drops_are_not_blamed_on_the_backend_host(shop: Network) -> None:
+    with shop.changed(
+        "h1", rule("postrouting", f"ip saddr {VIP} drop").replace("priority 0", "priority 300"), NO_TABLE
+    ):
+        assert shop.problems("lan", "shop")[0] == ("probes-lost-on-lan", "broken")
 
 
 def test_the_owner_of_a_vip_needs_the_default_route_that_other_hosts_have(shop: Network) -> None:

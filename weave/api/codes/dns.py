@@ -88,6 +88,13 @@ DNS_SERVER_DOWN = FindingType(
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure})",
     remedy="allow udp/53 from the bridge in the firewall of the container's host",
 )
+DNS_BLOCKED_IN_CONTAINER = FindingType(
+    "dns-blocked-in-container",
+    "names",
+    BROKEN,
+    "{container} cannot resolve {name}: its own firewall drops the queries to {server}",
+    remedy="allow udp/53 and tcp/53 to {server} in the firewall of {container}",
+)
 DNS_SERVER_SLOW = FindingType(
     "dns-server-slow",
     "names",

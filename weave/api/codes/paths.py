@@ -206,6 +206,13 @@ RETURN_ROUTE_OVERLAPS = FindingType(
     "this host routes replies for {address} to the container bridge {device}",
     remedy="unless the client is a container on that bridge, give the bridge a subnet that does not cover {address}",
 )
+RETURN_ROUTE_ASYMMETRIC = FindingType(
+    "return-route-asymmetric",
+    "forward",
+    WARNING,
+    "this host routes replies for {address} via {device}, but the VIP is on {vip_device}",
+    remedy="unless the network accepts the VIP as a source on {device}, add a route to {address} via {vip_device}",
+)
 TTL_TOO_LOW = FindingType(
     "ttl-too-low",
     "route",

@@ -248,6 +248,13 @@ PORTS_NOT_LISTED = FindingType(
     "the ports of {destination} were not tested, because the router of {host} did not list them in time",
     remedy="specify a port",
 )
+LISTENERS_ON_OTHER_ADDRESSES = FindingType(
+    "listeners-on-other-addresses",
+    "service",
+    WARNING,
+    "{destination} has no server at {address}: it listens on {flows} only at loopback or other addresses",
+    remedy="bind the server to all addresses, or to {address}",
+)
 MTU_BLACK_HOLE = FindingType(
     "mtu-black-hole",
     "quality",

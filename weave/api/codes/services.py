@@ -12,9 +12,9 @@ LAN_NOT_TESTED = FindingType(
 CLIENT_PATH_NOT_TESTED = FindingType(
     "client-path-not-tested",
     "lan",
-    "note",
+    WARNING,
     "the probes came from {host} ({sender}), so the path between {client} and the LAN was not tested",
-    remedy="if the client fails, check its routes, and the gateway's ARP or NDP entry for {address}",
+    remedy="test from the client; if that fails, check its routes, and the gateway's ARP or NDP entry for {address}",
 )
 CLIENT_DENIED = FindingType("client-denied", "packets", BROKEN, "{flow}: policy denies {client}")
 ONLY_PROBES_BLOCKED = FindingType(

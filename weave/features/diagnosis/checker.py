@@ -251,13 +251,12 @@ class Checker:
         Set `is_fallback` if clients that are refused at `dst` can fall back to an IPv4 address of the same name.
         """
         server = dst.virtual_server
-        listening_flows: list[Flow] | None = [flow]
+        listening_flows = [flow]
+        untested: list[Finding] = []
         if flow.port and not flow.is_explicit_port:
-            listening_flows = (server and service_flows(server)) or await self._choose_flows(src, dst)
-        untested = []
-        if listening_flows is None:
-            listening_flows = []
-            untested = [codes.PORTS_NOT_LISTED.finding(destination=dst.display_name, host=dst.host)]
+            listening_flows, untested = await self._choose_flows(src, dst)
+        if is_fallback:
+            untested = [warning for warning in untested if not warning.has_code(codes.LISTENERS_ON_OTHER_ADDRESSES)]
         listening_flows = [
             replace(flow, is_explicit_port=flow.is_explicit_port and not is_fallback) for flow in listening_flows
         ]
@@ -356,19 +355,19 @@ class Checker:
         causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
         return CheckResult(causes, [host])
 
-    async def _choose_flows(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Flow] | None:
-        """Return the ports to probe: the listening ports of `dst`, or else its TCP ports that `src` has used.
+    async def _choose_flows(self, src: TraceEndpoint, dst: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
+        """Return the ports to probe: those that `dst` serves, or else its TCP ports that `src` has used.
 
-        Return None if the router of `dst` does not list the ports.
+        Also return the warnings about ports that are not probed.
         """
-        listening_flows = await self._path_checker.find_listening_flows(dst)
-        if listening_flows is None or listening_flows:
-            return listening_flows
-        with trio.move_on_after(FLOWS_S):
-            return recently_used_flows(
-                await self._flows(FlowQuery(source=str(src.address), destination=str(dst.address)))
-            )
-        return []
+        if dst.virtual_server is not None and (flows := service_flows(dst.virtual_server)):
+            return flows, []
+        flows, warnings = await self._path_checker.find_listening_flows(dst)
+        if not flows and not any(warning.has_code(codes.PORTS_NOT_LISTED) for warning in warnings):
+            with trio.move_on_after(FLOWS_S):
+                query = FlowQuery(source=str(src.address), destination=str(dst.address))
+                flows = recently_used_flows(await self._flows(query))
+        return flows, warnings
 
     async def check_all_hosts(self) -> CheckResult:
         """Check all hosts and return the merged findings."""

@@ -49,7 +49,7 @@ def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
         if not is_path_working(path)
     ]
     if not unreachable:
-        findings += _client_path_notes(paths[0])
+        findings += _client_path_warnings(paths[0])
         return CheckResult(findings, hosts, _summarise_working_paths(paths, findings), path_results=paths)
     if not any(finding.is_broken for finding in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(paths[0].trace.directions[0].host))
@@ -85,8 +85,8 @@ def _name_failing_address(finding: Finding, path: PathResult, paths: Sequence[Pa
     return replace(finding, cause=f"{family}to {failing.address}: {finding.cause}")
 
 
-def _client_path_notes(path: PathResult) -> list[Finding]:
-    """Return a note if a host sent the probes in place of the external client that the user specified."""
+def _client_path_warnings(path: PathResult) -> list[Finding]:
+    """Return a warning if a host sent the probes in place of the external client that the user specified."""
     source, host = path.trace.source, path.trace.directions[0].host
     if source.record is not None or source.user_argument == LAN:
         return []
@@ -281,7 +281,7 @@ def _dns_and_quality_findings(path: PathResult, causes: Sequence[Finding]) -> It
     for step in path.dns_and_quality_findings:
         if step.severity != OK and not (is_isolated and step.subject == "names"):
             severity = WARNING if step.subject == "router" and is_path_working(path) else step.severity
-            yield replace(step, host=source_host, severity=severity)
+            yield replace(step, host=step.host or source_host, severity=severity)
 
 
 def _likeliest_cause(causes: Sequence[Finding]) -> Finding | None:

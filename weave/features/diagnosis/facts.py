@@ -7,6 +7,8 @@ from shlex import quote
 from weave.addresses import IPAddress, IPInterface
 from weave.features.diagnosis.firewall.ruleset import ListedRuleset
 
+DOCKER_DNS = "127.0.0.11"
+"""The address at which Docker's embedded DNS server listens in each container."""
 FIRST_EPHEMERAL_PORT = 32768
 """The start of Linux's default `ip_local_port_range`."""
 TCP_IDLE_TIMEOUT = "netfilter.nf_conntrack_tcp_timeout_established"
@@ -56,6 +58,10 @@ class Listener:
             self.address.is_unspecified
             and (self.address.version == address.version or (self.address.version == 6 and not self.is_v6_only))
         )
+
+    def is_bound_elsewhere(self, address: IPAddress) -> bool:
+        """Return whether this is an application's TCP socket that does not receive packets for an address."""
+        return self.protocol == "tcp" and not self.serves_address(address) and str(self.address) != DOCKER_DNS
 
     @property
     def is_server(self) -> bool:
@@ -119,6 +125,8 @@ class HostNetnsFacts:
     """The interfaces without a carrier, and the bridges without ports."""
     container_bridges: frozenset[str] = frozenset()
     """The bridges of other programs whose ports are all veths."""
+    vip_devices: frozenset[str] = frozenset()
+    """The interfaces whose subnet contains the traced VIP; empty for a routed VIP."""
 
     def is_sysctl_enabled(self, setting: str) -> bool:
         """Return whether a sysctl exists and is not 0."""

@@ -4,7 +4,7 @@ operation  message   keys
 path       request   the keys of a trace request (see `trace.messages`)
            response  "v", "x": probe results (`encode_probe_results`); "s", "d": DNS steps
 ports      request   "t": destination IP
-           response  "l": the open ports, each as [protocol, port]
+           response  "l": the open ports, each as [protocol, port]; "b": the TCP ports bound to other addresses
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -23,7 +23,12 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports
-from weave.features.diagnosis.findings.names import dns_resolution_steps, resolver_file_steps
+from weave.features.diagnosis.facts import Listener
+from weave.features.diagnosis.findings.names import (
+    dns_resolution_steps,
+    escalate_shared_dns_failure,
+    resolver_file_steps,
+)
 from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import ContainerProber
@@ -52,6 +57,7 @@ MAX_RESOLVERS = 32
 RESOLVER_FAULTS = (
     codes.DNS_SERVER_DOWN,
     codes.DNS_SERVER_TCP_DOWN,
+    codes.DNS_BLOCKED_IN_CONTAINER,
     codes.DNS_SERVER_ORDER,
     codes.DNS_FIRST_SERVER_DOWN,
     codes.DNS_DISABLED,
@@ -154,18 +160,28 @@ class PathChecker:
     def _collect_unreachable_reasons(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Finding]:
         return self._components.explain_unreachable(None if src.record is None else src.record.to_json(), dst.address)
 
-    async def find_listening_flows(self, endpoint: TraceEndpoint) -> list[Flow] | None:
-        """Return an endpoint's listening TCP ports, or else its UDP ports; None if its router does not respond."""
+    async def find_listening_flows(self, endpoint: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
+        """Return an endpoint's listening TCP ports, or else its UDP ports. Also warn if no server can be probed."""
         if endpoint.record is None:
-            return []
+            return [], []
         request: Mapping[str, Plain] = {"o": "ports", "t": endpoint.address.packed}
         with trio.move_on_after(PORTS_S), suppress(WireError):
             peer = PeerName(endpoint.record.peer)
             response = await (
                 self.report_listening_ports(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
-            return _ports_to_flows(messages.decode_ports(response.get("l")))
-        return None
+            flows = _ports_to_flows(messages.decode_ports(response.get("l")))
+            bound_elsewhere = _ports_to_flows(messages.decode_ports(response.get("b", [])))
+            if flows or not bound_elsewhere:
+                return flows, []
+            warning = codes.LISTENERS_ON_OTHER_ADDRESSES.finding(
+                endpoint.host,
+                destination=endpoint.display_name,
+                address=endpoint.address,
+                flows=", ".join(flow.display_name for flow in bound_elsewhere),
+            )
+            return [], [warning]
+        return [], [codes.PORTS_NOT_LISTED.finding(destination=endpoint.display_name, host=endpoint.host)]
 
     async def report_listening_ports(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""
@@ -176,10 +192,9 @@ class PathChecker:
             listeners = await self._reader.run_in_endpoint_netns(endpoint, kernel.read_listeners)
         except WeaveError:
             listeners = ()
-        ports = sorted(
-            {(listener.protocol, listener.port) for listener in listeners if listener.serves_address(endpoint.address)}
-        )
-        return {"l": [[protocol, port] for protocol, port in ports[: messages.MAX_PORTS]]}
+        serving = [listener for listener in listeners if listener.serves_address(endpoint.address)]
+        bound_elsewhere = [listener for listener in listeners if listener.is_bound_elsewhere(endpoint.address)]
+        return {"l": _encode_ports(serving), "b": [] if endpoint.is_host else _encode_ports(bound_elsewhere)}
 
     async def _probe_flow(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
@@ -228,22 +243,22 @@ class PathChecker:
         """
         weave_dns = {*map(str, status.bridge.ips), *(status.dns.shared_ips if status.dns else ())}
 
-        async def check(endpoint: Endpoint) -> list[Finding]:
+        async def check(endpoint: Endpoint) -> list[Finding] | None:
             src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
             name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
             if not name or not any(ip in (src.network or ()) for ip in status.bridge.ips):
-                return []
+                return None
             if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
-                return []
+                return None
             with suppress(WeaveError):  # the container has been detached in the meantime
                 steps, _ = await self.resolve_name(status, src, name, src)
                 self._reader.namespace_of(src)
                 return [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
-            return []
+            return None
 
         local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
         containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
-        return [finding for findings in await gather(check, containers) for finding in findings]
+        return escalate_shared_dns_failure([faults for faults in await gather(check, containers) if faults is not None])
 
     async def respond(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
@@ -335,6 +350,11 @@ def _unforwarded_port_steps(dst: TraceEndpoint, flow: Flow) -> list[Finding]:
             address=dst.address, service=dst.virtual_server.name, flow=flow.display_name, remedy=remedy
         )
     ]
+
+
+def _encode_ports(listeners: Iterable[Listener]) -> list[Plain]:
+    ports = sorted({(listener.protocol, listener.port) for listener in listeners})
+    return [[protocol, port] for protocol, port in ports[: messages.MAX_PORTS]]
 
 
 def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[Flow]:

@@ -170,6 +170,8 @@ def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
         (HostNetnsFacts(devices_without_carrier=frozenset({"br-1"})), "broken"),
         (HostNetnsFacts(container_bridges=frozenset({"br-1"})), "doubt"),
         (HostNetnsFacts(devices_without_carrier=frozenset({"br-2"})), "ok"),
+        (HostNetnsFacts(vip_devices=frozenset({"eth0"})), "doubt"),
+        (HostNetnsFacts(vip_devices=frozenset({"eth0", "br-1"})), "ok"),
     ],
 )
 def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetnsFacts, state: str) -> None:
@@ -181,5 +183,5 @@ def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetnsFa
 def test_the_result_for_an_external_client_names_the_host_that_sent_the_probes() -> None:
     checked = from_client(path(OPEN))
     assert build_check_result([checked]).summary == f"{CLIENT} may reach c3 (10.40.0.1)"
-    assert codes_of(checked) == [("client-path-not-tested", "note")]
+    assert codes_of(checked) == [("client-path-not-tested", "doubt")]
     assert shown_probes(checked)[0].startswith(f"tried: h1 (192.0.2.3) in place of {CLIENT} -> ")

@@ -8,11 +8,13 @@ from dnslib import RCODE, RR, DNSRecord
 
 from tests.unit.api.fake import report
 from tests.unit.features.diagnosis.builders import finding
+from weave.api import codes
 from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.features.diagnosis.findings.names import (
     DnsResponse,
     ResolvConf,
     dns_resolution_steps,
+    escalate_shared_dns_failure,
     expand_search_list,
     parse_resolv_conf,
     untrusted_resolver_steps,
@@ -225,3 +227,12 @@ def test_a_refusing_upstream_server_is_reported_unless_another_one_resolves() ->
     refusing = DnsResponse("192.0.2.53", "example.com.", failure="REFUSED")
     assert [finding.code for finding in upstream_findings("h1", [refusing])] == ["dns-upstream-refuses"]
     assert not list(upstream_findings("h1", [refusing, FOUND]))
+
+
+@pytest.mark.parametrize(("failing", "working", "severity"), [(2, 0, "broken"), (2, 1, "doubt"), (1, 0, "doubt")])
+def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
+    failing: int, working: int, severity: str
+) -> None:
+    timeout = codes.DNS_SERVER_DOWN.finding(severity="doubt", container="c", name="c", server=WEAVE_DNS, failure="")
+    faults = escalate_shared_dns_failure([[timeout]] * failing + [[]] * working)
+    assert [fault.severity for fault in faults] == [severity] * failing

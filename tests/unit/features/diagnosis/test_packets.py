@@ -206,11 +206,11 @@ def test_a_frame_is_known_by_its_mark() -> None:
     assert parse_probe_id(b"short", probe) is None
 
 
-def capture(*received: bytes | OSError) -> PacketCounter:
+def capture(*received: bytes | OSError, point: CapturePoint = TUNNEL) -> PacketCounter:
     """Return a counter of the TCP source ports 4000 to 4002 whose packet socket receives these frames and errors."""
     with patch("socket.socket") as opened:
         opened.return_value.recv.side_effect = received
-        return PacketCounter(ProbeFilter("tcp", A, B, (4000, 4001, 4002)), {TUNNEL: "lo"})
+        return PacketCounter(ProbeFilter("tcp", A, B, (4000, 4001, 4002)), {point: "lo"})
 
 
 def segment(source_port: int, destination_port: int, flags: int) -> bytes:
@@ -220,6 +220,15 @@ def segment(source_port: int, destination_port: int, flags: int) -> bytes:
 def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames() -> None:
     counter = capture(segment(4000, 80, SYN), OSError(errno.ENETDOWN, "Network is down"))
     assert counter.counts_per_hop("h1") == [Hop("h1", TUNNEL, 1, 0)]
+
+
+def test_the_lan_counts_only_replies_from_the_probed_address() -> None:
+    lan = CapturePoint(HopKind.LAN)
+    from_vip = frame(str(B), str(A), struct.pack("!HH16x", 80, 4000))
+    from_local_backend = frame("10.32.0.9", str(A), struct.pack("!HH16x", 8080, 4001))
+    assert capture(from_vip, from_local_backend, BlockingIOError(), point=lan).counts_per_hop("h1") == [
+        Hop("h1", lan, 0, 1)
+    ]
 
 
 def test_a_captured_reset_is_a_refusal_unless_it_follows_the_handshake() -> None:

@@ -61,6 +61,8 @@ class DnsResponse:
     """The response time."""
     is_unroutable: bool = False
     """The query was not sent, because the client has no route to the server."""
+    is_filtered_locally: bool = False
+    """The query was not sent, because a firewall in the client's network namespace dropped it."""
     is_truncated: bool = False
     """The answer does not fit into a UDP response (TC bit)."""
     is_tcp: bool = False
@@ -218,6 +220,8 @@ def _weave_dns_failure(
         return codes.DNS_QUERY_DENIED.finding(
             container=display_name, name=name, cause=denial.cause, remedy=denial.remedy
         )
+    if response.is_filtered_locally:
+        return codes.DNS_BLOCKED_IN_CONTAINER.finding(container=display_name, name=name, server=response.server)
     if response.is_tcp and response.failure not in REFUSALS:
         return codes.DNS_SERVER_TCP_DOWN.finding(
             container=display_name, name=name, server=response.server, failure=response.failure
@@ -231,6 +235,18 @@ def _weave_dns_failure(
     return codes.DNS_SERVER_DOWN.finding(
         container=display_name, name=name, server=response.server, failure=response.failure
     )
+
+
+def escalate_shared_dns_failure(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:
+    """Return the DNS faults of a host's containers, as errors if weave DNS responds to none of several containers.
+
+    The failure of a single container is only a warning, because that container may not need DNS.
+    """
+    is_outage = len(faults_by_container) > 1 and all(
+        any(fault.has_code(codes.DNS_SERVER_DOWN) for fault in faults) for faults in faults_by_container
+    )
+    findings = [fault for faults in faults_by_container for fault in faults]
+    return [replace(finding, severity=BROKEN) for finding in findings] if is_outage else findings
 
 
 def _slow_lookup_steps(

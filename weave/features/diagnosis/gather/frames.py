@@ -14,6 +14,7 @@ from itertools import islice, product
 import trio
 
 from weave.addresses import IPAddress, ip_address
+from weave.api.check import HopKind
 from weave.features.diagnosis.facts import SpoofedSource
 from weave.features.diagnosis.findings.packets import ANSWERED, REFUSED
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop
@@ -70,16 +71,21 @@ class PacketCounter:
         trio.lowlevel.start_thread_soon(stack.close, lambda _: None)
 
     def _count_frames(self, host: str, point: CapturePoint) -> Hop:
-        seen: set[tuple[int, bool] | None] = set()
+        probes: set[int] = set()
+        replies: set[int] = set()
         with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
-                seen.add(probe_id := parse_probe_id(frame := self._sockets[point].recv(MAX_BYTES), self._probe))
-                if probe_id and probe_id[1]:
-                    self.probe_outcomes.setdefault(
-                        probe_id[0], REFUSED if _is_tcp_reset(frame, self._probe) else ANSWERED
-                    )
-        replies = sum(is_reply for _, is_reply in filter(None, seen))
-        return Hop(host, point, len(seen - {None}) - replies, replies)
+                frame = self._sockets[point].recv(MAX_BYTES)
+                if (parsed := parse_probe_id(frame, self._probe)) is None:
+                    continue
+                probe_id, is_reply = parsed
+                if not is_reply:
+                    probes.add(probe_id)
+                # The LAN's capture is on all interfaces, so it also sees a local backend's replies to the VIP's owner.
+                elif point.kind is not HopKind.LAN or _is_from_destination(frame, self._probe):
+                    replies.add(probe_id)
+                    self.probe_outcomes.setdefault(probe_id, REFUSED if _is_tcp_reset(frame, self._probe) else ANSWERED)
+        return Hop(host, point, len(probes), len(replies))
 
 
 def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[bytes, str, int]]:
@@ -118,6 +124,11 @@ def _build_bpf_filter(probe: ProbeFilter) -> list[Instruction]:
     for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.probe_ids):
         rows += [(LOAD_HALF, 0, 0, body_at + offset), (JUMP_IF_EQUAL, 0, 1, mark), (RETURN, 0, 0, MAX_BYTES)]
     return [*rows, (RETURN, 0, 0, 0)]
+
+
+def _is_from_destination(frame: bytes, probe: ProbeFilter) -> bool:
+    source_at = ETHERNET_BYTES + (12 if probe.source.version == 4 else 8)
+    return frame.startswith(probe.destination.packed, source_at)
 
 
 def _is_tcp_reset(frame: bytes, probe: ProbeFilter) -> bool:

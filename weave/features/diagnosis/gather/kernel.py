@@ -141,6 +141,7 @@ def read_host_network(
     underlay: IPAddress | None = None,
     external: IPAddress | None = None,
     *,
+    vip: IPAddress | None = None,
     reads_rules: bool = True,
 ) -> HostNetnsFacts:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
@@ -163,19 +164,25 @@ def read_host_network(
             egress,
             frozenset(link.name for link in links if not link.has_carrier or port_kinds.get(link.name) == set()),
             frozenset(name for name, kinds in port_kinds.items() if kinds == {"veth"}),
+            frozenset(() if vip is None else _on_link_devices(netlink, vip, links)),
         )
 
 
 def _route_with_on_link_device(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
     """Return the route to a host, with `on_link_device`. If several interfaces qualify, prefer that of the route."""
     route = query_route(netlink, host)
+    names = _on_link_devices(netlink, host, links)
+    return replace(route, on_link_device=min(names, key=route.device.__ne__, default=""))
+
+
+def _on_link_devices(netlink: Netlink, address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
+    """Return the interfaces with a carrier that have another address in a subnet that contains `address`."""
     on_link = {
         local.ifindex
         for local in inspection.addresses(netlink)
-        if host in local.interface.network and host != local.interface.ip
+        if address in local.interface.network and address != local.interface.ip
     }
-    names = [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
-    return replace(route, on_link_device=min(names, key=route.device.__ne__, default=""))
+    return [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
 
 
 def _parse_bridge_port(link: NetworkDevice) -> BridgePort:

@@ -128,6 +128,8 @@ def _send_query(server: str, sock: socket.socket, name: str, version: int, *, us
         reply = next(reply for reply in replies if reply.header.id == request.header.id)
     except TimeoutError:
         return DnsResponse(server, name, failure=f"timed out after {TIMEOUT_S:g} s")
+    except PermissionError as exc:
+        return DnsResponse(server, name, failure=exc.strerror or str(exc), is_filtered_locally=True)
     except (OSError, DNSError) as exc:
         return DnsResponse(server, name, failure=getattr(exc, "strerror", "") or str(exc))
     addresses = tuple(str(ip_address(str(row.rdata))) for row in reply.rr if row.rtype == getattr(QTYPE, kind))

@@ -249,6 +249,7 @@ class KernelReader:
             flow.forwarded_container_ip if src.is_host else src.address,
             underlay_ip_of(status, dst),
             dst.address if dst.record is None else None,
+            vip=None if flow.frontend is None else flow.frontend[0],
             reads_rules=not flow.has_passed_probes,
         )
         with suppress(WeaveError):

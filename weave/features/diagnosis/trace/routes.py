@@ -130,6 +130,8 @@ def _host_route_step(path: TracePath, host: HostNetnsFacts, route: RouteLookup) 
         return codes.HOST_ROUTE_DEAD.finding(packets=packets, address=address, device=device)
     if device in host.container_bridges and path.flow.is_return_path and route.gateway is None:
         return codes.RETURN_ROUTE_OVERLAPS.finding(address=address, device=device)
+    if host.vip_devices and device not in host.vip_devices:
+        return codes.RETURN_ROUTE_ASYMMETRIC.finding(address=address, device=device, vip_device=min(host.vip_devices))
     return codes.HOST_ROUTE_OK.finding(address=address, device=device)
 
 
